@@ -74,18 +74,19 @@ impl Entry {
     /// # Panics
     /// If the command has 2^32 bytes or more, which `Config::validate` rules out.
     pub fn encode(&self, out: &mut BytesMut) {
-        out.reserve(self.encoded_len());
         let payload_len = u32::try_from(self.payload.encoded_len());
         let payload_len = payload_len.expect("commands are limited to less than 2^32 bytes");
-        out.put_u8(match &self.payload {
+        // One copy of the whole header is much faster than one for each field.
+        let mut header = [0; ENTRY_HEADER_BYTES];
+        header[0] = match &self.payload {
             Payload::Noop => 0,
             Payload::Command(_) => 1,
             Payload::Membership(_) => 2,
-        });
-        put_id(out, self.id);
-        out.put_u64_le(self.timestamp_ms);
-        out.put_u64_le(self.uptime_ms);
-        out.put_u32_le(payload_len);
+        };
+        let numbers = [self.id.term.0, self.id.index.0, self.timestamp_ms, self.uptime_ms];
+        header[1..33].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        header[33..].copy_from_slice(&payload_len.to_le_bytes());
+        out.extend_from_slice(&header);
         match &self.payload {
             Payload::Noop => {}
             Payload::Command(command) => out.put_slice(command),
@@ -319,8 +320,8 @@ pub struct Reader<'a>(pub &'a mut Bytes);
 #[expect(clippy::missing_errors_doc, reason = "the type says when its methods fail")]
 impl Reader<'_> {
     fn array<const LEN: usize>(&mut self) -> Result<[u8; LEN], DecodeError> {
-        let mut array = [0; LEN];
-        self.0.try_copy_to_slice(&mut array).map_err(|_| DecodeError::Truncated)?;
+        let array = *self.0.first_chunk().ok_or(DecodeError::Truncated)?;
+        self.0.advance(LEN);
         Ok(array)
     }
 

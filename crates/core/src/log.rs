@@ -391,11 +391,17 @@ impl Log {
         news
     }
 
-    /// Drops the oldest entries while the window is above its limit, but only persisted and applied ones: entries that wait for the disk or
-    /// the state machine stay in memory.
-    pub(crate) fn evict(&mut self, applied: Index) {
+    /// Drops the oldest entries, but only persisted and applied ones: entries that wait for the disk or the state machine stay in memory.
+    ///
+    /// Entries that a peer still needs, those after `replicated`, may fill the whole window. Of the others only a few stay, for the case
+    /// that this node becomes the leader. Memory that is freed early is still in the processor's cache when the next entries use it.
+    pub(crate) fn evict(&mut self, applied: Index, replicated: Index) {
         let bound = applied.min(self.persisted);
-        while self.window_bytes > self.window_bytes_max && self.window_first() <= bound {
+        let few = self.window_bytes_max.min(REPLICATED_BYTES_MAX);
+        // The last applied entry stays: `claims.rs` compares the time of the next entry with it.
+        let unneeded = replicated.min(applied);
+        let limit = |log: &Log| if log.window_first() < unneeded { few } else { log.window_bytes_max };
+        while self.window_bytes > limit(self) && self.window_first() <= bound {
             self.forget_first();
         }
     }
@@ -447,5 +453,7 @@ impl Entry {
     }
 }
 
+/// Entries that no peer needs stay only while the window is at most this large, in bytes.
+const REPLICATED_BYTES_MAX: usize = 2 << 20;
 /// The memory of an entry besides its payload: the struct itself and its share of a buffer.
 const ENTRY_OVERHEAD_BYTES: usize = 64;

@@ -260,7 +260,7 @@ impl Raft {
         }
         self.fitness.disk.on_persisted();
         self.on_room(number);
-        self.log.evict(self.applied);
+        self.on_applied(self.applied);
         let hard_state_is_durable = !self.hard_state_is_new && self.hard_state_write <= number;
         if hard_state_is_durable {
             self.behind_on_disk = self.hard_state.behind;
@@ -285,10 +285,13 @@ impl Raft {
         }
     }
 
+    /// The state machine has applied all entries up to `index`, so they may leave the memory.
     fn on_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only committed entries are applied");
         self.applied = self.applied.max(index);
-        self.log.evict(self.applied);
+        let peers = if let RoleState::Leader(leader) = &self.role { Some(&leader.peers) } else { None };
+        let replicated = peers.and_then(|peers| peers.values().map(|peer| peer.matched).min());
+        self.log.evict(self.applied, replicated.unwrap_or(self.applied));
     }
 
     /// The rules of terms (thesis 3.3): a node adopts a newer term, and answers a message of an older term with the newer one.

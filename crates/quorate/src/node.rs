@@ -32,6 +32,9 @@ use crate::workers::APPLIER_QUEUE_LEN_MAX;
 /// slow reads never take the space of batches to apply.
 const READS_LEN_MAX: usize = APPLIER_QUEUE_LEN_MAX / 2;
 
+/// The first size of the buffer for a command, in bytes. Most commands fit, so the buffer rarely grows.
+const COMMAND_BYTES_ORDINARY: usize = 320;
+
 /// The settings of a node that is to be started. [`Node::builder`] creates it.
 pub struct NodeBuilder<S> {
     pub(crate) directory: PathBuf,
@@ -312,7 +315,7 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Pending<S::Reply>, ProposeError> {
         let Proposal { command, request_id, age, actor, trace, baggage, explain } = proposal;
         S::check(&command).map_err(ProposeError::Malformed)?;
-        let mut body = Vec::new();
+        let mut body = Vec::with_capacity(COMMAND_BYTES_ORDINARY);
         command.encode(&mut body);
         // The body holds the command now. Keeping both would double the memory of a large command until the answer
         // comes.

@@ -4,6 +4,7 @@
 //! each other.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -88,16 +89,17 @@ impl Loop {
     /// Runs until the node is stopped or one of its parts has ended.
     pub(crate) async fn run(mut self) -> Result<(), NodeError> {
         let mut mails = Vec::with_capacity(self.config.turn_len_max);
+        let mut stopped = pin!(self.stop.clone().cancelled_owned());
+        let mut timer = pin!(tokio::time::sleep_until(self.next_deadline().into()));
         loop {
-            let deadline = self.next_deadline();
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return Ok(()),
+                () = &mut stopped => return Ok(()),
                 count = self.inbox.recv_many(&mut mails, self.config.turn_len_max) => assert!(
                     count > 0,
                     "the inbox stays open while the loop runs: its parts hold senders"
                 ),
-                () = tokio::time::sleep_until(deadline.into()) => {}
+                () = &mut timer => {}
             }
             let command_bytes = mails.iter().map(Mail::command_bytes).sum();
             self.replica.begin_turn(self.clock.now());
@@ -112,6 +114,7 @@ impl Loop {
             }
             self.inbox_budget.end_turn(command_bytes, self.replica.pending_bytes());
             self.publish(changed);
+            timer.as_mut().reset(self.next_deadline().into());
         }
     }
 

@@ -98,8 +98,9 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// damaged.
     pub async fn start(self, machine: S) -> Result<Node<S>, StartError> {
         let plan = check(&self)?;
-        // The node has a thread of its own, so that work on the application's runtime cannot delay a heartbeat.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // The node has a thread of its own, so that work on the application's runtime cannot delay a heartbeat. It has no
+        // sockets, which makes each wake-up cheaper.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime =
             runtime.map_err(|source| StartError::System { what: "a runtime for the node", source })?;
         // Connections have a thread of their own, so that handshakes, checksums and decoding cannot delay a heartbeat

@@ -1,6 +1,6 @@
 //! The callers that wait for the leader: a table with the timeout of each, and the time at which its request is sent next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, VecDeque};
 
 use quorate_core::types::NodeId;
 
@@ -26,7 +26,10 @@ impl Asker {
 /// The callers with requests of one kind, by number.
 #[derive(Debug)]
 pub(crate) struct Callers<T> {
-    waiting: BTreeMap<u64, Caller<T>>,
+    /// The callers by rising number. Most are answered in this order; the others leave an empty slot. Invariant: the first slot is not empty.
+    slots: VecDeque<(u64, Option<Caller<T>>)>,
+    /// The number of slots that are not empty.
+    len: usize,
     /// The requests to send to the leader, by the tick from which on that is due.
     due: BTreeSet<(u64, u64)>,
     /// No caller reaches its timeout before this tick.
@@ -46,23 +49,32 @@ pub(crate) struct Caller<T> {
 
 impl<T> Default for Callers<T> {
     fn default() -> Callers<T> {
-        Callers { waiting: BTreeMap::new(), due: BTreeSet::new(), expiry: u64::MAX }
+        Callers { slots: VecDeque::new(), len: 0, due: BTreeSet::new(), expiry: u64::MAX }
     }
 }
 
 impl<T> Callers<T> {
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len()
+        self.len
     }
 
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Caller<T>> {
-        self.waiting.get_mut(&number)
+        self.slot(number)?.as_mut()
+    }
+
+    fn slot(&mut self, number: u64) -> Option<&mut Option<Caller<T>>> {
+        // Numbers are often consecutive. Then no search is needed.
+        let guess = usize::try_from(number.checked_sub(self.slots.front()?.0)?).ok();
+        let guess = guess.filter(|at| self.slots.get(*at).is_some_and(|slot| slot.0 == number));
+        let at = guess.or_else(|| self.slots.binary_search_by_key(&number, |slot| slot.0).ok())?;
+        Some(&mut self.slots[at].1)
     }
 
     /// Adds a caller, whose request is to be sent from the tick `due` on.
     pub(crate) fn insert(&mut self, number: u64, asker: Asker, request: T, due: u64, deadline: u64) {
-        let before = self.waiting.insert(number, Caller { asker, request, due, deadline });
-        assert!(before.is_none(), "numbers are used once");
+        assert!(self.slots.back().is_none_or(|last| last.0 < number), "numbers only rise");
+        self.slots.push_back((number, Some(Caller { asker, request, due, deadline })));
+        self.len += 1;
         self.due.insert((due, number));
         self.expiry = self.expiry.min(deadline);
     }
@@ -70,17 +82,23 @@ impl<T> Callers<T> {
     /// Removes a caller, to be answered. `None` if it was answered before.
     #[must_use = "a caller that is taken out must be answered"]
     pub(crate) fn remove(&mut self, number: u64) -> Option<Caller<T>> {
-        let caller = self.waiting.remove(&number)?;
+        let caller = self.slot(number)?.take()?;
+        self.len -= 1;
+        self.slots.drain(..self.slots.iter().take_while(|slot| slot.1.is_none()).count());
+        if self.slots.len() > 2 * self.len {
+            // A caller that waits for long must not keep the slots of all later callers.
+            self.slots.retain(|slot| slot.1.is_some());
+        }
         self.due.remove(&(caller.due, number));
-        assert!(self.due.len() <= self.waiting.len(), "only requests of waiting callers are sent");
+        assert!(self.due.len() <= self.len, "only requests of waiting callers are sent");
         Some(caller)
     }
 
     /// Sends the request (again) at this tick, unless it is answered before.
     pub(crate) fn send_at(&mut self, number: u64, tick: u64) {
-        let Some(caller) = self.waiting.get_mut(&number) else { return };
-        self.due.remove(&(caller.due, number));
-        caller.due = tick;
+        let Some(caller) = self.get_mut(number) else { return };
+        let before = std::mem::replace(&mut caller.due, tick);
+        self.due.remove(&(before, number));
         self.due.insert((tick, number));
     }
 
@@ -95,24 +113,43 @@ impl<T> Callers<T> {
         if tick < self.expiry {
             return Vec::new();
         }
-        let later = self.waiting.values().map(|caller| caller.deadline).filter(|deadline| *deadline > tick);
-        let pause = self.waiting.len() as u64 / CALLERS_PER_TICK;
+        let deadlines = self.slots.iter().filter_map(|slot| Some(slot.1.as_ref()?.deadline));
+        let later = deadlines.filter(|deadline| *deadline > tick);
+        let pause = self.len as u64 / CALLERS_PER_TICK;
         self.expiry = later.min().unwrap_or(u64::MAX).max(tick + pause);
         self.all(|caller| caller.deadline <= tick)
     }
 
     /// The numbers of these callers, in order.
     pub(crate) fn all(&self, is_wanted: impl Fn(&Caller<T>) -> bool) -> Vec<u64> {
-        let wanted = self.waiting.iter().filter(|(_, caller)| is_wanted(caller));
+        let wanted = self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
         wanted.map(|(number, _)| *number).collect()
     }
 
     /// The next tick at which a caller reaches its timeout, or a request must be sent. Without a leader none can be sent.
     pub(crate) fn next_tick(&self, has_leader: bool) -> Option<u64> {
         let due = self.due.first().filter(|_| has_leader).map(|(at, _)| *at);
-        due.into_iter().chain((!self.waiting.is_empty()).then_some(self.expiry)).min()
+        due.into_iter().chain((self.len > 0).then_some(self.expiry)).min()
     }
 }
 
 /// The search for timeouts looks at this many callers in a tick, on average.
 const CALLERS_PER_TICK: u64 = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use super::{Asker, Callers};
+
+    #[test]
+    fn callers_are_found_despite_gaps_and_a_slow_one_keeps_few_slots() {
+        let mut callers = Callers::default();
+        let numbers: Vec<u64> = (1..100).filter(|number| number % 7 != 0).collect();
+        numbers.iter().for_each(|number| callers.insert(*number, Asker::Node, *number, 0, 9));
+        assert!([0, 7, 100].into_iter().all(|number| callers.get_mut(number).is_none()));
+        for number in &numbers[1..] {
+            assert_eq!(callers.remove(*number).map(|caller| caller.request), Some(*number));
+            assert!(callers.remove(*number).is_none() && callers.slots.len() <= 2 * callers.len());
+        }
+        assert_eq!((callers.expired(8), callers.expired(9)), (vec![], vec![1]));
+    }
+}

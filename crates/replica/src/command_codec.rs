@@ -11,7 +11,7 @@
 //! may ignore. A field that an older release must not ignore needs a new version: then every node of the older release refuses the command. The
 //! body is the last part. After decoding, it shares the memory of the received bytes.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
 use crate::state_machine::DecodeError;
@@ -48,7 +48,7 @@ impl CommandEnvelope {
         self.check()?;
         let texts = [&self.actor, &self.trace, &self.baggage].into_iter().flatten();
         let text_bytes = texts.map(String::len).sum::<usize>();
-        let mut out = BytesMut::with_capacity(FIXED_BYTES_MAX + text_bytes + self.body.len());
+        let mut out = Vec::with_capacity(FIXED_BYTES_MAX + text_bytes + self.body.len());
         out.put_u8(VERSION);
         out.put_u8(self.kind as u8);
         match &self.request_id {
@@ -72,7 +72,7 @@ impl CommandEnvelope {
         self.baggage.iter().for_each(|baggage| put_field(&mut out, TAG_BAGGAGE, baggage.as_bytes()));
         out.put_u8(TAG_BODY);
         out.put_slice(&self.body);
-        Ok(out.freeze())
+        Ok(out.into())
     }
 
     /// Decodes an envelope. The body shares the memory of `bytes`.
@@ -145,12 +145,12 @@ impl CommandEnvelope {
 }
 
 /// Appends the tag and the length of a field.
-fn put_field(out: &mut BytesMut, tag: u8, value: &[u8]) {
+fn put_field(out: &mut Vec<u8>, tag: u8, value: &[u8]) {
     put_head(out, tag, value.len());
     out.put_slice(value);
 }
 
-fn put_head(out: &mut BytesMut, tag: u8, len: usize) {
+fn put_head(out: &mut Vec<u8>, tag: u8, len: usize) {
     out.put_u8(tag);
     out.put_u16_le(u16::try_from(len).expect("the limits of all fields fit sixteen bits"));
 }

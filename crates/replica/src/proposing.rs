@@ -244,8 +244,7 @@ impl Replica {
             trace.add(self.now.monotonic_us, StepKind::Appended { entry });
         }
         self.retry_cut(entry.index.prev());
-        let before = self.waiters.insert(entry.index, number);
-        assert!(before.is_none(), "at most one proposal waits for an entry");
+        self.waiters.push_back((entry.index, number));
     }
 
     /// The own protocol has refused a proposal, so it is not in the log.
@@ -320,8 +319,8 @@ impl Replica {
 
     /// The log was cut after `last`. Proposals whose entries it has lost are retried.
     pub(crate) fn retry_cut(&mut self, last: Index) {
-        while let Some(cut) = self.waiters.last_entry().filter(|cut| *cut.key() > last) {
-            let number = cut.remove();
+        while let Some(&(_, number)) = self.waiters.back().filter(|(index, _)| *index > last) {
+            self.waiters.pop_back();
             self.on_replaced(number);
         }
     }

@@ -4,7 +4,7 @@
 //! proposals and read requests to the leader, asks the protocol once for everything that changed in this turn, and hands committed entries to the
 //! applier. So all inputs of a turn share one write, one message to each peer and one batch for the applier.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::entry::Entry;
 use quorate_core::level::Level;
@@ -50,9 +50,9 @@ pub struct Replica {
     pub(crate) proposals: Proposals,
     /// The leader was overloaded a moment ago: until this tick, new proposals of local callers are refused.
     pub(crate) leader_overloaded_until: u64,
-    /// The proposals that are in the log of this node, by the index of their entries. A later leader may replace an entry. This shows when the new
+    /// The proposals that are in the log of this node, by the rising index of their entries. A later leader may replace an entry. This shows when the new
     /// entry is handed to the applier, when this node appends at the same index, or when the log ends before that index.
-    pub(crate) waiters: BTreeMap<Index, u64>,
+    pub(crate) waiters: VecDeque<(Index, u64)>,
     pub(crate) reads: Reads,
     pub(crate) apply: ApplyQueue,
     pub(crate) snapshot_policy: SnapshotPolicy,
@@ -112,7 +112,7 @@ impl Replica {
             jitter: config.seed,
             proposals: Proposals::new(config.session),
             leader_overloaded_until: 0,
-            waiters: BTreeMap::new(),
+            waiters: VecDeque::new(),
             reads: Reads::default(),
             apply: ApplyQueue::new(raft.snapshot().index),
             snapshot_policy: SnapshotPolicy::default(),
@@ -525,9 +525,9 @@ impl Replica {
         self.snapshot_policy.on_handed(&entries);
         self.metrics.batches_handed += 1;
         self.metrics.entries_handed += entries.len() as u64;
-        let mut waiting = Vec::new();
-        while let Some(waiter) = self.waiters.first_entry().filter(|waiter| *waiter.key() <= last) {
-            let (index, number) = waiter.remove_entry();
+        let mut waiting = Vec::with_capacity(self.waiters.len().min(entries.len()));
+        while let Some(&(index, number)) = self.waiters.front().filter(|(index, _)| *index <= last) {
+            self.waiters.pop_front();
             assert!(index >= first, "no batch skips an entry that a proposal waits for");
             let at = usize::try_from(index.0 - first.0).expect("a batch fits into memory");
             waiting.extend(self.waiting(number, entries[at].id));

@@ -27,7 +27,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        let chunk = self.chunks.range(..=key).next_back()?.1;
+        let last = self.chunks.last_key_value().filter(|(lowest, _)| *lowest <= key);
+        let chunk = last.or_else(|| self.chunks.range(..=key).next_back())?.1;
         find(chunk, key).ok().map(|at| &chunk[at].1)
     }
 
@@ -45,7 +46,11 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
     /// Inserts an entry. Returns the value that it replaces.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        if let Some((_, chunk)) = self.chunks.range_mut(..=&key).next_back() {
+        let chunk = match self.chunks.last_entry() {
+            Some(last) if *last.key() <= key => Some(last.into_mut()),
+            _ => self.chunks.range_mut(..=&key).next_back().map(|(_, chunk)| chunk),
+        };
+        if let Some(chunk) = chunk {
             let chunk = Arc::make_mut(chunk);
             match find(chunk, &key) {
                 Ok(at) => return Some(std::mem::replace(&mut chunk[at].1, value)),

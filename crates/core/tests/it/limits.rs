@@ -197,3 +197,20 @@ fn a_leader_whose_disk_owes_a_read_gives_way_after_four_election_timeouts() {
     assert!(gives_way(None));
     assert!(!gives_way(Some(7)), "a disk that answers now and then is slow, not silent");
 }
+
+#[test]
+fn only_entries_that_a_peer_needs_fill_the_window() {
+    let mut cluster = cluster_with(|config| config.window_bytes_max = 64 << 20);
+    let mebibytes = |cluster: &Cluster, node| cluster.raft(node).status().window_bytes >> 20;
+    cluster.crash(3);
+    for ticket in 0..20 {
+        propose(&mut cluster, ticket, 256 << 10);
+        cluster.settle();
+    }
+    assert_eq!([1, 2].map(|node| mebibytes(&cluster, node)), [5, 1], "only the leader keeps entries for n3");
+    cluster.restart(3);
+    cluster.tick(20);
+    propose(&mut cluster, 20, 1);
+    cluster.settle();
+    assert_eq!([1, 2, 3].map(|node| mebibytes(&cluster, node)), [1, 1, 1]);
+}

@@ -227,7 +227,7 @@ impl Proposal {
             }
             _ => return None,
         };
-        let data = data.map(|data| serde_json::Value::Object(data).to_string());
+        let data = data.map(|data| serde_json::to_string(&data).expect("each JSON object can be written"));
         Some(Proposal { machine, id, wish, data, expect: expect.unwrap_or_default(), roles: None })
     }
 

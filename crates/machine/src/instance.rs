@@ -91,8 +91,8 @@ pub(crate) struct Extra {
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<String>,
     pub(crate) data: Option<String>,
-    /// A signed proposal. The texts above are missing then, because they are in the signed text.
-    pub(crate) signed: Option<Signed>,
+    /// A signed proposal. The texts above are missing then, because they are in the signed text. The box keeps the other records small.
+    pub(crate) signed: Option<Box<Signed>>,
 }
 
 impl Stamp {
@@ -114,7 +114,7 @@ impl Stamp {
     pub(crate) fn bytes(&self) -> usize {
         let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
         self.extra.as_ref().map_or(0, |extra| {
-            let signed = extra.signed.as_ref().map_or(0, Signed::bytes);
+            let signed = extra.signed.as_deref().map_or(0, Signed::bytes);
             length(&extra.actor) + length(&extra.request_id) + length(&extra.data) + signed
         })
     }

@@ -423,7 +423,7 @@ fn refused(machine: &Machine, refusal: &Refusal) -> HistoryRecord<String> {
 pub(crate) fn record(what: HistoryKind, revision: u64, version: u64, stamp: &Stamp) -> HistoryRecord<String> {
     let Stamp { time_ms, index, term, extra } = stamp.clone();
     let Extra { actor, request_id, data, signed } = extra.as_deref().cloned().unwrap_or_default();
-    let signed = signed.map(Signed::into_proof);
+    let signed = signed.map(|signed| Signed::into_proof(*signed));
     HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed }
 }
 

@@ -36,11 +36,7 @@ impl<V: Clone> SharedMap<V> {
     /// The entry with this id, to change it, and the stored id.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<(&Arc<str>, &mut V)> {
         let (_, chunk) = self.chunks.range_mut::<str, _>(up_to(id)).next_back()?;
-        if !chunk.contains_key(id) {
-            return None;
-        }
-        let only = (Bound::Included(id), Bound::Included(id));
-        Arc::make_mut(chunk).range_mut::<str, _>(only).next()
+        Arc::make_mut(chunk).range_mut::<str, _>(up_to(id)).next_back().filter(|(found, _)| ***found == *id)
     }
 
     /// Inserts an entry. Returns the previous entry with this id.

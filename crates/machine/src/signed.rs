@@ -188,7 +188,7 @@ impl Registry {
         let Statement { by, mut proposal, .. } = statement;
         proposal.roles = Some(self.principals.roles(&by, &proposal.machine));
         let context = &Context { actor: Some(by), ..context.clone() };
-        let stamp = |_| Stamp::with(context, Extra { signed, ..Extra::default() });
+        let stamp = |_| Stamp::with(context, Extra { signed: signed.map(Box::new), ..Extra::default() });
         self.propose(context, proposal, stamp, &Meter::default())
     }
 

@@ -376,7 +376,7 @@ pub(crate) fn put_stamp(out: &mut Vec<u8>, stamp: &Stamp) {
     let parts = stamp.extra.as_deref().map(|extra| [&extra.actor, &extra.request_id, &extra.data]);
     let parts = parts.unwrap_or([&None, &None, &None]);
     let present = parts.iter().enumerate().map(|(bit, part)| u8::from(part.is_some()) << bit);
-    let signed = stamp.extra.as_deref().and_then(|extra| extra.signed.as_ref());
+    let signed = stamp.extra.as_deref().and_then(|extra| extra.signed.as_deref());
     out.push(present.sum::<u8>() | if signed.is_some() { SIGNED } else { 0 });
     for part in parts.into_iter().flatten() {
         put_bytes(out, part.as_bytes());
@@ -408,7 +408,7 @@ pub(crate) fn take_stamp(rest: &mut &[u8]) -> Result<Stamp, DecodeError> {
         let public_key = exactly(take_bytes(rest)?, "a public key")?;
         Some(Signed { proposal: SignedProposal { text, signature }, public_key })
     };
-    let extra = Extra { actor, request_id, data, signed };
+    let extra = Extra { actor, request_id, data, signed: signed.map(Box::new) };
     let extra = (*present != 0).then(|| Arc::new(extra));
     Ok(Stamp { time_ms, index, term, extra })
 }

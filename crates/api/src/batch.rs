@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::outcome::{Committed, Created, Ignored, Rejection, RejectionCode};
+use crate::outcome::{AnswerFields, Committed, Created, Ignored, Outcome, OutcomeKind, Rejection};
 use crate::problem::{Fate, Problem, ProblemCode};
 use crate::proposal::Expect;
 use crate::transaction::TransactionStep;
@@ -49,7 +49,7 @@ impl BatchLine {
 
 /// The answer to one line.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(untagged, from = "Flat")]
+#[serde(untagged, try_from = "AnswerFields")]
 pub enum BatchAnswer {
     /// The cluster has decided.
     Outcome(LineOutcome),
@@ -71,63 +71,27 @@ pub enum LineOutcome {
     Rejected(Rejection),
 }
 
-/// All fields of all answers. A client reads many answers, and this is several times as fast as to try one type after the other.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Flat {
-    outcome: Option<String>,
-    machine: String,
-    id: String,
-    event: String,
-    from: String,
-    to: String,
-    state: Option<String>,
-    revision: Option<u64>,
-    version: Option<u64>,
-    index: Option<u64>,
-    term: Option<u64>,
-    code: String,
-    detail: String,
-    hint: String,
-    fate: Option<Fate>,
-    allowed: Option<Vec<String>>,
-}
+impl TryFrom<AnswerFields> for BatchAnswer {
+    type Error = &'static str;
 
-impl From<Flat> for BatchAnswer {
-    fn from(flat: Flat) -> BatchAnswer {
-        let Flat { outcome, machine, id, event, from, to, state, revision, version, index, term, .. } = flat;
-        let Flat { code, detail, hint, fate, allowed, .. } = flat;
-        let number = Option::<u64>::unwrap_or_default;
-        let place = (number(revision), number(version), number(index), number(term));
-        let at = state.clone().unwrap_or_default();
-        BatchAnswer::Outcome(match (outcome.as_deref(), place) {
-            (Some("created"), (revision, version, index, term)) => {
-                LineOutcome::Created(Created { machine, id, version, state: at, revision, index, term })
+    fn try_from(fields: AnswerFields) -> Result<BatchAnswer, &'static str> {
+        let outcome = match fields.outcome {
+            Some(OutcomeKind::Created) => fields.created().map(LineOutcome::Created),
+            Some(_) => fields.outcome().map(|outcome| match outcome {
+                Outcome::Committed(committed) => LineOutcome::Committed(committed),
+                Outcome::Ignored(ignored) => LineOutcome::Ignored(ignored),
+                Outcome::Rejected(rejection) => LineOutcome::Rejected(rejection),
+            }),
+            None => {
+                let code = serde_json::from_value(fields.code.into()).unwrap_or(ProblemCode::Other);
+                let problem =
+                    Problem::new(code, fields.detail.unwrap_or_default(), fields.hint.unwrap_or_default());
+                return Ok(BatchAnswer::Problem(Problem {
+                    fate: fields.fate.unwrap_or(Fate::Unknown),
+                    ..problem
+                }));
             }
-            (Some("committed"), (revision, version, index, term)) => {
-                LineOutcome::Committed(Committed { event, from, to, revision, version, index, term })
-            }
-            (Some("ignored"), (revision, version, index, term)) => {
-                LineOutcome::Ignored(Ignored { event, state: at, revision, version, index, term })
-            }
-            (Some(_), _) => {
-                let code = RejectionCode::from_word(&code);
-                LineOutcome::Rejected(Rejection {
-                    code,
-                    detail,
-                    state,
-                    allowed,
-                    revision,
-                    version,
-                    index,
-                    term,
-                })
-            }
-            (None, _) => {
-                let code = serde_json::from_value(Value::String(code)).unwrap_or(ProblemCode::Other);
-                let fate = fate.unwrap_or(Fate::Unknown);
-                return BatchAnswer::Problem(Problem { fate, ..Problem::new(code, detail, hint) });
-            }
-        })
+        };
+        outcome.map(BatchAnswer::Outcome).ok_or(AnswerFields::INCOMPLETE)
     }
 }

@@ -83,7 +83,7 @@ impl std::error::Error for HeaderError {}
 
 impl fmt::Display for SessionRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", format_session(self.session), self.sequence)?;
+        write!(f, "{:032x}:{}", self.session, self.sequence)?;
         if self.acknowledged > 0 {
             write!(f, ":{}", self.acknowledged)?;
         }

@@ -6,9 +6,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::meaning::{Exit, Meaning, of};
+use crate::problem::Fate;
 
 /// The answer to a proposal: the outcome, and the steps of the proposal if the caller asked for them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "AnswerFields")]
 pub struct Answer {
     /// The outcome.
     #[serde(flatten)]
@@ -16,6 +18,85 @@ pub struct Answer {
     /// Each step from the node that received the proposal to the reply; only with `?explain=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explain: Option<Vec<ExplainStep>>,
+}
+
+/// The fields of all answers. A client reads them in one pass; the derived code for a tagged enum would first copy the whole answer.
+#[derive(Deserialize)]
+pub(crate) struct AnswerFields {
+    pub(crate) outcome: Option<OutcomeKind>,
+    machine: Option<String>,
+    id: Option<String>,
+    event: Option<String>,
+    from: Option<String>,
+    to: Option<String>,
+    state: Option<String>,
+    allowed: Option<Vec<String>>,
+    revision: Option<u64>,
+    version: Option<u64>,
+    index: Option<u64>,
+    term: Option<u64>,
+    pub(crate) code: Option<String>,
+    pub(crate) detail: Option<String>,
+    pub(crate) hint: Option<String>,
+    pub(crate) fate: Option<Fate>,
+    explain: Option<Vec<ExplainStep>>,
+}
+
+#[derive(Copy, Clone, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OutcomeKind {
+    Created,
+    Committed,
+    Ignored,
+    Rejected,
+}
+
+impl AnswerFields {
+    /// The error if an answer lacks a field.
+    pub(crate) const INCOMPLETE: &str = "the answer lacks a field that its outcome needs";
+
+    pub(crate) fn created(self) -> Option<Created> {
+        let (revision, version, index, term) = (self.revision?, self.version?, self.index?, self.term?);
+        Some(Created {
+            machine: self.machine?,
+            id: self.id?,
+            state: self.state?,
+            revision,
+            version,
+            index,
+            term,
+        })
+    }
+
+    pub(crate) fn outcome(self) -> Option<Outcome> {
+        let AnswerFields { event, from, to, state, allowed, revision, version, index, term, .. } = self;
+        if let OutcomeKind::Rejected = self.outcome? {
+            let (code, detail) = (RejectionCode::from_word(&self.code?), self.detail?);
+            let rejection = Rejection { code, detail, state, allowed, revision, version, index, term };
+            return Some(Outcome::Rejected(rejection));
+        }
+        let (event, revision, version, index, term) = (event?, revision?, version?, index?, term?);
+        Some(match self.outcome? {
+            OutcomeKind::Committed => {
+                Outcome::Committed(Committed { event, from: from?, to: to?, revision, version, index, term })
+            }
+            OutcomeKind::Ignored => {
+                Outcome::Ignored(Ignored { event, state: state?, revision, version, index, term })
+            }
+            OutcomeKind::Created | OutcomeKind::Rejected => return None,
+        })
+    }
+}
+
+impl TryFrom<AnswerFields> for Answer {
+    type Error = &'static str;
+
+    fn try_from(mut fields: AnswerFields) -> Result<Answer, &'static str> {
+        Ok(Answer {
+            explain: fields.explain.take(),
+            outcome: fields.outcome().ok_or(AnswerFields::INCOMPLETE)?,
+        })
+    }
 }
 
 /// The outcome of a proposal.

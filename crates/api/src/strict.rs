@@ -1,6 +1,7 @@
 //! Checks of valid JSON that a parser would silently change: it keeps only one of two equal keys in an object, and it rounds whole numbers that
 //! do not fit into 64 bits. The history keeps data for ever, so such data is refused.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -39,7 +40,7 @@ pub fn json_fault(error: &serde_json::Error) -> String {
 /// # Errors
 /// The first duplicate key or the first such number.
 pub fn check_json(text: &str) -> Result<(), JsonFault> {
-    let mut open: Vec<Level> = Vec::new();
+    let mut open: Vec<Level<'_>> = Vec::new();
     let mut at = 0;
     while let Some(byte) = text.as_bytes().get(at) {
         match byte {
@@ -60,7 +61,7 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
             b'"' => {
                 let end = at + string_len(&text[at..]);
                 if let Some(level) = open.last_mut().filter(|level| level.is_object && !level.has_key) {
-                    let key = serde_json::from_str::<String>(&text[at..end]).unwrap_or_default();
+                    let key = unquoted(&text[at..end]);
                     level.has_key = true;
                     level.key.clone_from(&key);
                     if !level.keys.insert(key) {
@@ -89,14 +90,22 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
 
 /// An object or an array that has not ended yet.
 #[derive(Default)]
-struct Level {
+struct Level<'a> {
     is_object: bool,
     /// Whether the key of the current member was read, so that the next string is its value.
     has_key: bool,
-    key: String,
-    keys: BTreeSet<String>,
+    key: Cow<'a, str>,
+    keys: BTreeSet<Cow<'a, str>>,
     /// The position of the current member, from 0.
     place: usize,
+}
+
+/// The content of a JSON string. It is copied only if it has escape sequences.
+fn unquoted(string: &str) -> Cow<'_, str> {
+    match string.bytes().any(|byte| byte == b'\\') {
+        true => Cow::Owned(serde_json::from_str(string).unwrap_or_default()),
+        false => Cow::Borrowed(string.trim_matches('"')),
+    }
 }
 
 /// The length of the string at the start of the text, with its quotes.
@@ -113,7 +122,7 @@ fn string_len(text: &str) -> usize {
     text.len()
 }
 
-fn path(open: &[Level]) -> String {
+fn path(open: &[Level<'_>]) -> String {
     let mut path = String::new();
     for level in open {
         if !level.is_object {

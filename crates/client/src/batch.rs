@@ -45,8 +45,9 @@ impl Client {
             detail,
             fate: call.fate_in_doubt(),
         };
-        let parsed = answer.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        let parsed = parsed.map(serde_json::from_slice).collect::<Result<Vec<BatchAnswer>, _>>();
+        let text = std::str::from_utf8(&answer.body).map_err(|error| malformed(error.to_string()))?;
+        let parsed = text.lines().filter(|line| !line.is_empty());
+        let parsed = parsed.map(serde_json::from_str).collect::<Result<Vec<BatchAnswer>, _>>();
         let parsed = parsed.map_err(|error| malformed(error.to_string()))?;
         match parsed.len() == lines.len() {
             true => Ok(parsed),
@@ -108,7 +109,7 @@ async fn gather(client: Client, mut waiting: mpsc::Receiver<Waiting>) {
                     for (answer, sender) in answers.into_iter().zip(senders) {
                         let _ = sender.send(match answer {
                             BatchAnswer::Outcome(outcome) => Ok(outcome),
-                            BatchAnswer::Problem(problem) => Err(refused(problem)),
+                            BatchAnswer::Problem(problem) => Err(problem.into()),
                         });
                     }
                 }
@@ -118,18 +119,20 @@ async fn gather(client: Client, mut waiting: mpsc::Receiver<Waiting>) {
     }
 }
 
-/// The error of one line.
-fn refused(problem: Problem) -> ClientError {
-    let (status, problem) = (problem.meaning().status, Box::new(problem));
-    let endpoint = "the cluster".to_owned();
-    if !is_transient(&problem) {
-        return ClientError::Refused { endpoint, status, problem };
-    }
-    let failure = Failure { endpoint, kind: FailureKind::Problem(status, problem) };
-    let (attempts, is_unknown) = (1, failure.fate() != quorate_api::problem::Fate::NotAccepted);
-    let failures = vec![failure];
-    match is_unknown {
-        true => ClientError::Unknown { attempts, failures },
-        false => ClientError::NotAccepted { attempts, failures },
+/// The error of one line of a batch.
+impl From<Problem> for ClientError {
+    fn from(problem: Problem) -> ClientError {
+        let (status, problem) = (problem.meaning().status, Box::new(problem));
+        let endpoint = "the cluster".to_owned();
+        if !is_transient(&problem) {
+            return ClientError::Refused { endpoint, status, problem };
+        }
+        let failure = Failure { endpoint, kind: FailureKind::Problem(status, problem) };
+        let (attempts, is_unknown) = (1, failure.fate() != quorate_api::problem::Fate::NotAccepted);
+        let failures = vec![failure];
+        match is_unknown {
+            true => ClientError::Unknown { attempts, failures },
+            false => ClientError::NotAccepted { attempts, failures },
+        }
     }
 }

@@ -582,17 +582,18 @@ fn header(name: &'static str, what: &str, value: &str) -> Result<(HeaderName, He
 }
 
 fn json<T: Serialize>(value: &T) -> Result<Bytes, ClientError> {
-    let body = serde_json::to_vec(value).map_err(|error| ClientError::Invalid(error.to_string()))?;
+    let mut body = Vec::with_capacity(BODY_BYTES_ORDINARY);
+    serde_json::to_writer(&mut body, value).map_err(|error| ClientError::Invalid(error.to_string()))?;
     Ok(Bytes::from(body))
 }
 
 fn instance_path(machine: &str, id: &str) -> String {
-    format!("/v1/machines/{}/instances/{}", encode(machine), encode(id))
+    ["/v1/machines/", &encode(machine), "/instances/", &encode(id)].concat()
 }
 
 fn proposals_path(machine: &str, id: &str, options: &WriteOptions) -> String {
     let explain = options.explain.then(|| "true".to_owned());
-    with_query(format!("{}/proposals", instance_path(machine, id)), &[("explain", explain)])
+    with_query(instance_path(machine, id) + "/proposals", &[("explain", explain)])
 }
 
 pub(crate) fn with_query(path: String, pairs: &[(&str, Option<String>)]) -> String {
@@ -625,3 +626,6 @@ pub fn encode(text: &str) -> String {
     }
     encoded
 }
+
+/// The first size of the buffer for a body, in bytes.
+const BODY_BYTES_ORDINARY: usize = 512;

@@ -233,7 +233,7 @@ impl Client {
             let hedge = call.repeatable && !overloaded && tried.contains(&false);
             let (position, endpoint, result) = tokio::select! {
                 done = in_flight.next() => done,
-                () = tokio::time::sleep(self.shared.hedge_after), if hedge => {
+                () = async { tokio::time::sleep(self.shared.hedge_after).await }, if hedge => {
                     self.ask_next(call, &mut tried, &mut in_flight, attempts);
                     continue;
                 }

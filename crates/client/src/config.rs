@@ -29,7 +29,7 @@ pub struct ClientConfig {
     /// If an endpoint has not answered after this time, and the call may be repeated, the client asks the next endpoint too and takes the first answer.
     /// So a node that hangs delays a call by this time and not by `request_timeout`.
     pub hedge_after: Duration,
-    /// How long an idle connection is kept. The node keeps it longer, so that a request rarely meets a connection that the node is closing.
+    /// How long an idle connection may be used again. The node keeps it longer, so that a request rarely meets a connection that the node is closing.
     pub idle_timeout: Duration,
     /// The maximum number of idle connections for each endpoint.
     pub idle_connections_max: usize,

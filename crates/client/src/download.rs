@@ -8,8 +8,8 @@ use hyper::body::{Body, Incoming};
 
 use crate::calls::backup_call;
 use crate::client::Client;
+use crate::connections::deepest;
 use crate::error::{ClientError, Failure, FailureKind};
-use crate::exchange::deepest;
 
 /// A backup that a node sends.
 #[derive(Debug)]

@@ -1,8 +1,6 @@
-//! One HTTP exchange with one endpoint: the connection pool, the limits, and the kinds of failures. `client.rs` decides about retries and the choice
+//! One HTTP exchange with one endpoint: the request, the limits, and the kinds of failures. `client.rs` decides about retries and the choice
 //! of the endpoint.
 
-use std::error::Error;
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,15 +8,11 @@ use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client as Pool;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use quorate_api::header::{QUORATE_AGE_MS, QUORATE_LEADS};
 use quorate_api::problem::{Fate, Problem, ProblemCode};
-use quorate_tls::{TlsFailure, tls_failure};
 
 use crate::config::ClientConfig;
+use crate::connections::{Connections, Sender, deepest};
 use crate::endpoint::Endpoint;
 use crate::error::FailureKind;
 use crate::token::Token;
@@ -76,8 +70,7 @@ pub(crate) struct RawAnswer {
 /// The connections of one client.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    pool: Pool<HttpsConnector<HttpConnector>, Full<Bytes>>,
-    has_certificates: bool,
+    connections: Vec<Connections>,
     token: Option<Token>,
     request_timeout: Duration,
     answer_bytes_max: usize,
@@ -85,24 +78,8 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     pub(crate) fn new(config: &ClientConfig) -> Exchange {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(config.connect_timeout));
-        connector.set_keepalive(Some(Duration::from_secs(30)));
-        connector.enforce_http(false);
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(config.tls.clone().unwrap_or_default().config())
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(connector);
-        let pool = Pool::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(config.idle_timeout)
-            .pool_max_idle_per_host(config.idle_connections_max)
-            .build(connector);
         Exchange {
-            pool,
-            has_certificates: config.tls.is_some(),
+            connections: config.endpoints.iter().map(|endpoint| Connections::new(config, endpoint)).collect(),
             token: config.token.clone(),
             request_timeout: config.request_timeout,
             answer_bytes_max: config.answer_bytes_max,
@@ -116,11 +93,10 @@ impl Exchange {
         call: &Call,
         times: Times,
     ) -> Result<RawAnswer, FailureKind> {
-        let request = self.request(endpoint, call, times)?;
         let timeout = times.left.map_or(self.request_timeout, |left| left.min(self.request_timeout));
         let answered = async {
-            let response = self.pool.request(request).await.map_err(|error| failure_of_send(&error))?;
-            self.read(endpoint, response).await
+            let (response, sender) = self.connections(endpoint).send(self.request(call, times)?).await?;
+            self.read(endpoint, response, sender).await
         };
         match tokio::time::timeout(timeout, answered).await {
             Ok(result) => result,
@@ -136,13 +112,12 @@ impl Exchange {
         patience: Duration,
     ) -> Result<Incoming, FailureKind> {
         let times = Times { elapsed: Duration::ZERO, left: None };
-        let request = self.request(endpoint, call, times)?;
         let opened = async {
-            let response = self.pool.request(request).await.map_err(|error| failure_of_send(&error))?;
+            let (response, sender) = self.connections(endpoint).send(self.request(call, times)?).await?;
             if response.status().is_success() {
                 return Ok(response.into_body());
             }
-            let RawAnswer { status, body, .. } = self.read(endpoint, response).await?;
+            let RawAnswer { status, body, .. } = self.read(endpoint, response, sender).await?;
             let problem = serde_json::from_slice::<Problem>(&body);
             Err(problem
                 .map_or(FailureKind::Status(status), |told| FailureKind::Problem(status, Box::new(told))))
@@ -151,14 +126,16 @@ impl Exchange {
         tokio::time::timeout(patience, opened).await.unwrap_or_else(timed_out)
     }
 
+    fn connections(&self, endpoint: &Endpoint) -> &Connections {
+        self.connections
+            .iter()
+            .find(|to| to.endpoint == *endpoint)
+            .expect("all endpoints come from the settings")
+    }
+
     /// The request of one attempt, with the token of the client.
-    fn request(
-        &self,
-        endpoint: &Endpoint,
-        call: &Call,
-        times: Times,
-    ) -> Result<Request<Full<Bytes>>, FailureKind> {
-        let mut request = request(&endpoint.url(self.has_certificates), call, times)?;
+    fn request(&self, call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKind> {
+        let mut request = request(call, times)?;
         if let Some(token) = &self.token {
             request.headers_mut().insert(AUTHORIZATION, token.header());
         }
@@ -169,6 +146,7 @@ impl Exchange {
         &self,
         endpoint: &Endpoint,
         response: Response<Incoming>,
+        sender: Sender,
     ) -> Result<RawAnswer, FailureKind> {
         let status = response.status().as_u16();
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -182,6 +160,7 @@ impl Exchange {
             }
             Err(error) => return Err(FailureKind::Broken(deepest(&*error))),
         };
+        self.connections(endpoint).keep(sender);
         let endpoint = endpoint.authority().to_owned();
         let answer = RawAnswer { endpoint, status, is_problem, leads, body };
         match status {
@@ -222,8 +201,8 @@ pub(crate) fn is_transient(problem: &Problem) -> bool {
         )
 }
 
-fn request(endpoint: &str, call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKind> {
-    let mut uri = format!("{endpoint}{}", call.path);
+fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKind> {
+    let mut uri = call.path.clone();
     if let Some(left) = times.left.filter(|_| call.takes_timeout) {
         // The node gets 90% of the time, or 50 ms less. So its answer, which says whether the call was accepted, arrives before the client gives up.
         let separator = if call.path.contains('?') { '&' } else { '?' };
@@ -235,7 +214,7 @@ fn request(endpoint: &str, call: &Call, times: Times) -> Result<Request<Full<Byt
     let mut builder = Request::builder().method(call.method.clone()).uri(uri);
     // The server needs this header also without a body: a web page of another origin cannot send it.
     if !call.only_reads() {
-        builder = builder.header(CONTENT_TYPE, call.content_type);
+        builder = builder.header(CONTENT_TYPE, HeaderValue::from_static(call.content_type));
     }
     for (name, value) in &call.headers {
         builder = builder.header(name, value);
@@ -247,42 +226,6 @@ fn request(endpoint: &str, call: &Call, times: Times) -> Result<Request<Full<Byt
     builder
         .body(Full::new(call.body.clone()))
         .map_err(|error| FailureKind::Unreachable(format!("the request cannot be written: {error}")))
-}
-
-/// If there was no connection, nothing was sent. After any other error the request may have arrived.
-fn failure_of_send(error: &hyper_util::client::legacy::Error) -> FailureKind {
-    if let Some(TlsFailure { reason, refused }) = tls_failure(error) {
-        let nothing_sent = refused || error.is_connect();
-        return if nothing_sent { FailureKind::Unreachable(reason) } else { FailureKind::Broken(reason) };
-    }
-    if !error.is_connect() {
-        return FailureKind::Broken(deepest(error));
-    }
-    match io_kind(error) {
-        Some(io::ErrorKind::ConnectionRefused) => FailureKind::NoListener,
-        Some(io::ErrorKind::TimedOut) => FailureKind::Unreachable("no connection in time".to_owned()),
-        Some(_) | None => FailureKind::Unreachable(deepest(error)),
-    }
-}
-
-fn io_kind(error: &(dyn Error + 'static)) -> Option<io::ErrorKind> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(io) = error.downcast_ref::<io::Error>() {
-            return Some(io.kind());
-        }
-        next = error.source();
-    }
-    None
-}
-
-/// The message of the innermost cause. The outer errors only say that the request failed.
-pub(crate) fn deepest(error: &(dyn Error + 'static)) -> String {
-    let mut last = error;
-    while let Some(inner) = last.source() {
-        last = inner;
-    }
-    last.to_string()
 }
 
 /// The minimum time for the way of an answer.

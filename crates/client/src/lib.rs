@@ -28,6 +28,7 @@ mod breaker;
 mod calls;
 mod client;
 mod config;
+mod connections;
 mod download;
 mod endpoint;
 mod error;

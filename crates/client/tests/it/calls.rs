@@ -471,3 +471,46 @@ async fn a_letter_of_an_event_that_arrives_in_two_parts_stays_whole() {
     let mut watch = client_of(&[address]).watch(EventFilter::default(), None);
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("é"));
 }
+
+/// Sends two proposals without a key. Returns the fate of the second one if it fails, and the requests.
+async fn two_calls(deeds: Vec<Deed>, change: fn(&mut ClientConfig)) -> (Option<Fate>, Vec<String>) {
+    let fake = Fake::start(deeds).await;
+    let mut config = config_of(&[fake.address]);
+    change(&mut config);
+    let client = Client::new(config).expect("endpoints are given");
+    let (propose, options) = (Propose::default(), WriteOptions::default());
+    client.propose("m", "a", &propose, &options).await.expect("the first answer");
+    let second = client.propose("m", "b", &propose, &options).await;
+    (second.err().map(|error| error.fate()), fake.seen())
+}
+
+#[tokio::test]
+async fn a_connection_is_used_again_and_no_request_is_written_twice() {
+    let (keep, close) = (|| Deed::Keep(COMMITTED), || Deed::Answer(200, COMMITTED.to_owned()));
+    for first in [keep(), close()] {
+        let (fate, seen) = two_calls(vec![first, close()], |_| ()).await;
+        assert!(fate.is_none() && seen[1].contains("host: 127.0.0.1:"), "{seen:?}");
+    }
+    let (fate, seen) = two_calls(vec![keep(), Deed::HangUp, close()], |_| ()).await;
+    assert_eq!((fate, seen.len()), (Some(Fate::Unknown), 2));
+    let limits: [fn(&mut ClientConfig); 2] =
+        [|config| config.idle_timeout = Duration::ZERO, |config| config.idle_connections_max = 0];
+    for limit in limits {
+        let (fate, seen) = two_calls(vec![keep(), Deed::HangUp, close()], limit).await;
+        assert_eq!((fate, &*seen[1]), (None, ""), "the first connection ends without another request");
+    }
+}
+
+#[tokio::test]
+async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer() {
+    let answers = concat!(
+        r#"{"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1}"#,
+        "\n",
+        r#"{"code":"timed_out","detail":"late","hint":"retry","fate":"unknown"}"#
+    );
+    let fake = Fake::start(vec![Deed::Keep(answers)]).await;
+    let pipeline = client(&[&fake]).pipeline();
+    let (one, other) =
+        tokio::join!(pipeline.submit(BatchLine::default()), pipeline.submit(BatchLine::default()));
+    assert!(one.is_ok() && matches!(other, Err(ClientError::Unknown { .. })), "{one:?} {other:?}");
+}

@@ -11,6 +11,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 pub(crate) enum Deed {
     /// Answers with this status and body; a body with a `fate` is sent as a problem.
     Answer(u16, String),
+    /// Answers with status 200 and this body. The next behaviour gets the same connection.
+    Keep(&'static str),
     /// Reads the request and hangs up.
     HangUp,
     /// Reads the request and never answers.
@@ -31,13 +33,22 @@ impl Fake {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let record = seen.clone();
         tokio::spawn(async move {
-            let mut silent = Vec::new();
+            let (mut silent, mut kept) = (Vec::new(), None);
             for deed in deeds {
-                let Ok((mut stream, _)) = listener.accept().await else { return };
+                let mut stream = match kept.take() {
+                    Some(stream) => stream,
+                    None => listener.accept().await.expect("a connection").0,
+                };
                 let request = read_request(&mut stream).await;
                 record.lock().expect("no panic holds it").push(request);
                 match deed {
                     Deed::Answer(status, body) => answer(&mut stream, status, &body).await,
+                    Deed::Keep(body) => {
+                        let answer =
+                            format!("HTTP/1.1 200 X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                        stream.write_all(answer.as_bytes()).await.expect("the client waits");
+                        kept = Some(stream);
+                    }
                     Deed::HangUp => drop(stream),
                     Deed::Silence => silent.push(stream),
                 }

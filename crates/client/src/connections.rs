@@ -1,0 +1,152 @@
+//! The connections of a client. Each carries one request at a time, and is used again after its answer was read completely.
+//!
+//! The HTTP library has a pool too. It parses and hashes a URL for each request, which a client with a few fixed endpoints does not need.
+
+use std::collections::VecDeque;
+use std::error::Error;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper::header::{HOST, HeaderValue};
+use hyper::{Request, Response, Uri};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::HttpConnector;
+use quorate_tls::{TlsFailure, tls_failure};
+use tokio::time::Instant;
+use tower::ServiceExt;
+
+use crate::config::ClientConfig;
+use crate::endpoint::Endpoint;
+use crate::error::FailureKind;
+
+/// One connection. If this is dropped, the connection closes after its present answer.
+pub(crate) type Sender = SendRequest<Full<Bytes>>;
+
+/// The connections to one endpoint.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    pub(crate) endpoint: Endpoint,
+    connector: HttpsConnector<HttpConnector>,
+    url: Uri,
+    host: HeaderValue,
+    /// The connections without a request, each with the time of its last answer. The oldest is the first.
+    idle: Mutex<VecDeque<(Sender, Instant)>>,
+    idle_len_max: usize,
+    idle_timeout: Duration,
+}
+
+impl Connections {
+    pub(crate) fn new(config: &ClientConfig, endpoint: &Endpoint) -> Connections {
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        connector.set_connect_timeout(Some(config.connect_timeout));
+        connector.set_keepalive(Some(Duration::from_secs(30)));
+        connector.enforce_http(false);
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(config.tls.clone().unwrap_or_default().config())
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(connector);
+        Connections {
+            endpoint: endpoint.clone(),
+            connector,
+            url: endpoint.url(config.tls.is_some()).parse().expect("`Endpoint::parse` has checked the URL"),
+            host: endpoint.authority().parse().expect("a part of a URL is a valid header"),
+            idle: Mutex::default(),
+            idle_len_max: config.idle_connections_max,
+            idle_timeout: config.idle_timeout,
+        }
+    }
+
+    /// Sends a request, at most once. Returns the head of the answer and the connection.
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<(Response<Incoming>, Sender), FailureKind> {
+        request.headers_mut().insert(HOST, self.host.clone());
+        // The node may have closed an idle connection. The request goes to the next connection only if no byte of it was written.
+        while let Some(mut sender) = self.take_idle() {
+            if sender.ready().await.is_ok() {
+                match sender.try_send_request(request).await {
+                    Ok(response) => return Ok((response, sender)),
+                    Err(mut error) => request = error.take_message().ok_or_else(|| broken(error.error()))?,
+                }
+            }
+        }
+        // The box keeps the future of the other requests small.
+        let mut sender = Box::pin(self.connect()).await.map_err(|error| unreachable(&*error))?;
+        let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
+        Ok((response, sender))
+    }
+
+    /// Keeps a connection whose answer was read completely.
+    pub(crate) fn keep(&self, sender: Sender) {
+        let mut idle = self.idle();
+        idle.push_back((sender, Instant::now()));
+        if idle.len() > self.idle_len_max {
+            idle.pop_front();
+        }
+    }
+
+    /// The connection that was used last. Closes connections that were idle for too long: the node may close them at any moment.
+    fn take_idle(&self) -> Option<Sender> {
+        let mut idle = self.idle();
+        while idle.front().is_some_and(|(_, since)| since.elapsed() >= self.idle_timeout) {
+            idle.pop_front();
+        }
+        idle.pop_back().map(|(sender, _)| sender)
+    }
+
+    async fn connect(&self) -> Result<Sender, Box<dyn Error + Send + Sync>> {
+        let stream = self.connector.clone().oneshot(self.url.clone()).await?;
+        // Most requests are small: one buffer for head and body costs less than a list of buffers.
+        let (mut sender, connection) = Builder::new().writev(false).handshake(stream).await?;
+        // The task ends when the sender is dropped or the node closes the connection.
+        let task = tokio::spawn(connection);
+        if let Err(closed) = sender.ready().await {
+            // The task knows the reason, for example a refused certificate.
+            return Err(task.await?.err().unwrap_or(closed).into());
+        }
+        Ok(sender)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, VecDeque<(Sender, Instant)>> {
+        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// There is no connection, so nothing was sent.
+fn unreachable(error: &(dyn Error + 'static)) -> FailureKind {
+    if let Some(TlsFailure { reason, .. }) = tls_failure(error) {
+        return FailureKind::Unreachable(reason);
+    }
+    match causes(error).find_map(|cause| cause.downcast_ref()).map(io::Error::kind) {
+        Some(io::ErrorKind::ConnectionRefused) => FailureKind::NoListener,
+        Some(io::ErrorKind::TimedOut) => FailureKind::Unreachable("no connection in time".to_owned()),
+        Some(_) | None => FailureKind::Unreachable(deepest(error)),
+    }
+}
+
+/// The connection failed. The request may have arrived, unless the node has refused the certificate of this client.
+fn broken(error: &hyper::Error) -> FailureKind {
+    match tls_failure(error) {
+        Some(TlsFailure { reason, refused: true }) => FailureKind::Unreachable(reason),
+        Some(TlsFailure { reason, refused: false }) => FailureKind::Broken(reason),
+        None => FailureKind::Broken(deepest(error)),
+    }
+}
+
+/// The message of the innermost cause. The outer errors only say that the request failed.
+pub(crate) fn deepest(error: &(dyn Error + 'static)) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}

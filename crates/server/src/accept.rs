@@ -1,15 +1,16 @@
 //! The accept loop, the limits of a connection, and its end when the server stops. HTTP/1.1 and HTTP/2 share one port.
 
+use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
+use axum::body::Body;
 use hyper::body::Incoming;
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use quorate_tls::{Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -17,18 +18,16 @@ use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower::ServiceExt;
 
 use crate::app::App;
 use crate::connection::{Access, Condition, Connection};
-use crate::grpc;
+use crate::{admission, grpc};
 
 /// Accepts connections until `stopping` is cancelled. `connections` tracks the task of each connection.
 pub(crate) async fn accept(
     listener: TcpListener,
     tls: Option<Tls>,
     app: App,
-    router: Router,
     stopping: CancellationToken,
     connections: TaskTracker,
 ) {
@@ -50,7 +49,7 @@ pub(crate) async fn accept(
         };
         match Arc::clone(&places).try_acquire_owned() {
             Ok(place) => {
-                let (tls, app, router) = (tls.clone(), app.clone(), router.clone());
+                let (tls, app) = (tls.clone(), app.clone());
                 let (settings, stopping) = (Arc::clone(&settings), stopping.clone());
                 connections.spawn(async move {
                     let _place = place;
@@ -58,7 +57,7 @@ pub(crate) async fn accept(
                     {
                         let refused = until_refused(tls, certificate.clone());
                         tokio::select! {
-                            () = serve(stream, certificate, app, router, settings, stopping) => {}
+                            () = serve(stream, certificate, app, settings, stopping) => {}
                             () = refused => {}
                         }
                     }
@@ -84,8 +83,7 @@ fn protocol(app: &App) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(app.timeouts.header)
+        .header_read_timeout(None)
         .max_buf_size(HEAD_BYTES_MAX as usize)
         .http2()
         .timer(TokioTimer::new())
@@ -144,7 +142,6 @@ async fn serve(
     stream: Stream,
     access: Access,
     app: App,
-    router: Router,
     protocol: Arc<auto::Builder<TokioExecutor>>,
     stopping: CancellationToken,
 ) {
@@ -153,22 +150,21 @@ async fn serve(
     let service = {
         let state = Arc::clone(&state);
         let app = app.clone();
-        tower::service_fn(move |request: hyper::Request<Incoming>| {
-            let mut request = request.map(axum::body::Body::new);
-            let (app, router, state) = (app.clone(), router.clone(), Arc::clone(&state));
+        service_fn(move |request: hyper::Request<Incoming>| {
+            let (app, state, request) = (app.clone(), Arc::clone(&state), request.map(Body::new));
             async move {
-                if grpc::is_grpc(request.headers()) {
-                    return Ok(Box::pin(grpc::answer(app, router, state, request)).await);
-                }
-                request.extensions_mut().insert(state);
-                router.oneshot(request).await
+                Ok::<_, Infallible>(match grpc::is_grpc(request.headers()) {
+                    true => Box::pin(grpc::answer(app, state, request)).await,
+                    false => admission::answer(&app, &state, request).await,
+                })
             }
         })
     };
-    let mut connection =
-        pin!(protocol.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)));
-    // The timers of the HTTP library end connections with a slow HTTP/1 head and dead HTTP/2 connections. This timer ends the other idle connections
-    // (no request yet, or HTTP/2 with pings only), and those with a client that does not read its answer.
+    let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service));
+    // Each wake-up of this task looks at the token. With a token of its own it takes no lock that other connections use.
+    let mut stopped = pin!(stopping.child_token().cancelled_owned());
+    // The HTTP library ends dead HTTP/2 connections. This timer ends idle connections (no request yet, an incomplete head, or HTTP/2 with pings only),
+    // and those with a client that does not read its answer. It costs less than a timer for each request.
     let mut looks = tokio::time::interval(app.timeouts.header.min(app.timeouts.answer) / 4 + LOOK_PAUSE_MIN);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut told, mut was_idle) = (false, false);
@@ -180,7 +176,7 @@ async fn serve(
                 }
                 break;
             }
-            () = stopping.cancelled(), if !told => {
+            () = &mut stopped, if !told => {
                 told = true;
                 connection.as_mut().graceful_shutdown();
             }

@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{FromRequestParts, MatchedPath, RawPathParams, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use quorate::ReadError;
@@ -21,10 +19,10 @@ use sha2::{Digest, Sha256};
 
 use crate::app::{App, within};
 use crate::audit::Audit;
+use crate::call::read_path;
 use crate::caller::Caller;
 use crate::connection::Access;
 use crate::problem::Failure;
-use crate::routes;
 
 /// What a node needs to decide about requests, beside the replicated table.
 #[derive(Debug)]
@@ -45,24 +43,20 @@ impl Rules {
 }
 
 /// Finds the principal of a request and checks its role. Adds the [`Caller`] to the request.
-pub(crate) async fn authorize(app: &App, access: &Access, request: Request) -> Result<Request, Failure> {
-    let matched = request.extensions().get::<MatchedPath>();
-    match routes::needed_role(request.method(), matched) {
-        Some(role) => authorize_for(app, access, request, role).await,
-        None => Ok(request),
-    }
-}
-
-/// The same for a request that needs this role.
-pub(crate) async fn authorize_for(
+/// `pattern` is that of its route.
+pub(crate) async fn authorize(
     app: &App,
     access: &Access,
-    request: Request,
+    parts: &mut Parts,
+    pattern: &'static str,
     role: Role,
-) -> Result<Request, Failure> {
-    let Access::ByCertificate(shown) = access else { return Ok(request) };
-    let (mut parts, body) = request.into_parts();
-    let machine = machine(&mut parts).await;
+) -> Result<(), Failure> {
+    let Access::ByCertificate(shown) = access else { return Ok(()) };
+    let machine = match read_path(pattern, parts.uri.path()) {
+        Ok(path) => path.into_iter().find(|(name, _)| *name == "machine").map(|(_, machine)| machine),
+        // The server refuses this path later. Until then it counts as a machine without a name.
+        Err(_) => Some(String::new()),
+    };
     let identified = identify(app, shown.as_ref(), &parts.headers).await;
     let name = identified.as_ref().ok().map(|(caller, _)| caller.name.clone());
     let decided = identified.and_then(|(caller, unknown)| match unknown {
@@ -80,19 +74,7 @@ pub(crate) async fn authorize_for(
         app.access.audit.note(name.as_deref(), method, path, !refused);
     }
     parts.extensions.insert(Arc::new(decided?));
-    Ok(Request::from_parts(parts, body))
-}
-
-/// The machine in the path. The handler reads it in the same way.
-async fn machine(parts: &mut Parts) -> Option<String> {
-    match RawPathParams::from_request_parts(parts, &()).await {
-        Ok(params) => {
-            params.iter().find(|(name, _)| *name == "machine").map(|(_, machine)| machine.to_owned())
-        }
-        Err(RawPathParamsRejection::MissingPathParams(_)) => None,
-        // The handler refuses this path. Until then it counts as a machine without a name.
-        Err(_) => Some(String::new()),
-    }
+    Ok(())
 }
 
 /// The principal, and the reason why its roles are unknown, if they are.

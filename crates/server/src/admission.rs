@@ -6,64 +6,98 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::body::Body;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::Body as _;
+use quorate_api::access::Role;
 use quorate_api::header::QUORATE_LEADS;
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::ProblemCode;
+use tracing::{Instrument, Span};
 
 use crate::app::App;
+use crate::call::{Call, media_type, overloaded};
 use crate::config::ServerConfig;
 use crate::connection::{Access, Connection, Exchange};
 use crate::problem::Failure;
+use crate::routes::{Handler, Route};
 use crate::stream::Streamed;
-use crate::{access, routes, telemetry, traces};
+use crate::{access, routes, telemetry};
 
-/// Wraps every route: its trace, its metrics, and its checks. This is one layer, because each layer copies the services below it for each request.
-pub(crate) async fn wrap(State(app): State<App>, request: Request, next: Next) -> Response {
-    let checked = async |request| admit(&app, request, next).await;
-    let measured = async |request| telemetry::observe(&app.telemetry, request, checked).await;
-    traces::trace(&app, request, measured).await
+/// Answers a request: within its trace, with its metrics, and after all checks.
+pub(crate) async fn answer(app: &App, connection: &Arc<Connection>, mut request: Request) -> Response {
+    let begin = Instant::now();
+    let (method, path) = (request.method().clone(), request.uri().path());
+    let route = routes::find(&method, path);
+    let pattern = route.map_or_else(|| routes::pattern(path), |route| route.path);
+    let traced = app.tracer.begin(&mut request);
+    let lines = traced.as_ref().map_or_else(Span::none, |traced| traced.lines());
+    let mut exchange = connection.begin();
+    let response = {
+        let admitted = pin!(admit(app, connection, &mut exchange, route, request));
+        telemetry::guarded(admitted).instrument(lines.clone()).await
+    };
+    let reads = method == Method::GET || method == Method::HEAD;
+    let mut response = hold_answer(app, exchange, reads, response).await;
+    let status = response.status().as_u16();
+    lines.in_scope(|| app.telemetry.count_request(&method, pattern, status, begin.elapsed()));
+    if let Some(traced) = traced {
+        app.tracer.end(traced, &method, pattern, status);
+    }
+    if method == Method::HEAD
+        && let Some(bytes) = std::mem::take(response.body_mut()).size_hint().exact()
+    {
+        response.headers_mut().insert(header::CONTENT_LENGTH, bytes.into());
+    }
+    response
 }
 
-/// Counts the memory of the request and of its answer, and refuses unknown hosts.
-async fn admit(app: &App, request: Request, next: Next) -> Response {
-    let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
-        tracing::error!("a request has no connection");
-        return Failure::internal(Fate::NotAccepted).into_response();
-    };
-    let mut exchange = connection.begin();
-    let reads = request.method() == Method::GET || request.method() == Method::HEAD;
-    let response = if !exchange.grow(REQUEST_BYTES + head_bytes(&request)) {
-        overloaded().into_response()
-    } else if let Err(failure) = app.hosts.check(&request) {
-        failure.into_response()
-    } else {
-        let authorized = match &connection.access {
-            Access::Open => Ok(request),
-            // Rare parts are in a box, so that the future of the other requests is small.
-            access => {
-                let access = access.clone();
-                Box::pin(access::authorize(app, &access, request)).await
-            }
-        };
-        match authorized.and_then(deliberate) {
-            Ok(request) if reads => next.run(request).await,
-            Ok(request) => {
-                let mut response = next.run(request).await;
-                let leads = app.node.inspect(|status| status.leader == status.node);
-                let leads = HeaderValue::from_static(if leads { "true" } else { "false" });
-                response.headers_mut().insert(HeaderName::from_static(QUORATE_LEADS), leads);
-                response
-            }
-            Err(failure) => failure.into_response(),
+/// Checks the memory, the host and the role of a request, and runs its handler.
+async fn admit(
+    app: &App,
+    connection: &Arc<Connection>,
+    exchange: &mut Exchange,
+    route: Option<&'static Route>,
+    request: Request,
+) -> Result<Response, Failure> {
+    if !exchange.grow(REQUEST_BYTES + head_bytes(&request)) {
+        return Err(overloaded());
+    }
+    app.hosts.check(&request)?;
+    let (mut head, body) = request.into_parts();
+    // An unknown route needs the lowest role.
+    let (pattern, needs) = route.map_or(("", Some(Role::Reader)), |route| (route.path, route.needs));
+    if let (Access::ByCertificate(_), Some(role)) = (&connection.access, needs) {
+        // The box keeps the future of the other requests small.
+        Box::pin(access::authorize(app, &connection.access, &mut head, pattern, role)).await?;
+    }
+    let route = route.ok_or_else(|| routes::missing(&head.method, &head.uri))?;
+    let changes = route.method != "GET";
+    if changes {
+        deliberate(&head.headers)?;
+    }
+    let mut call = Call::new(connection, pattern, head)?;
+    let answering = match route.handler {
+        Handler::Whole(handler) => {
+            call.read_body(app, body).await?;
+            handler(app.clone(), call)
         }
+        Handler::Streaming(handler) => handler(app.clone(), call, body),
     };
-    hold_answer(app, exchange, reads, response).await
+    let mut response = answering.await.into_response();
+    if changes {
+        let leads = app.node.inspect(|status| status.leader == status.node);
+        let leads = HeaderValue::from_static(if leads { "true" } else { "false" });
+        response.headers_mut().insert(const { HeaderName::from_static(QUORATE_LEADS) }, leads);
+    }
+    Ok(response)
 }
 
 /// Counts the memory of the answer until the connection has written it.
@@ -72,28 +106,29 @@ async fn hold_answer(app: &App, mut exchange: Exchange, reads: bool, response: R
         return response;
     }
     let (mut parts, body) = response.into_parts();
-    // The body of every handler is complete, so this neither waits nor copies.
-    let mut bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let mut bytes = whole(body).await;
     // The answer to a write is sent even without space: it is small, and "overloaded" would be wrong, because the write was applied.
     if !exchange.grow(bytes.len()) && reads && bytes.len() > REQUEST_BYTES {
         let (refused, body) = overloaded().into_response().into_parts();
         parts = refused;
-        bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+        bytes = whole(body).await;
     }
     Response::from_parts(parts, Body::from(exchange.answer(bytes, app.timeouts.answer)))
 }
 
+/// The body of an answer that is not streamed. It is complete, so this neither waits nor copies.
+async fn whole(body: Body) -> Bytes {
+    body.collect().await.unwrap_or_default().to_bytes()
+}
+
 /// Checks a request that changes something. A web page of another origin can only send forms and plain text without asking the server first.
-fn deliberate(request: Request) -> Result<Request, Failure> {
-    if !routes::changes(request.method(), request.extensions().get::<MatchedPath>()) {
-        return Ok(request);
-    }
-    let media_type = media_type(request.headers());
+fn deliberate(headers: &HeaderMap) -> Result<(), Failure> {
+    let media_type = media_type(headers);
     if matches!(
         media_type.as_deref(),
         Some("application/json" | "application/toml" | "text/x-toml" | "application/x-ndjson")
     ) {
-        return Ok(request);
+        return Ok(());
     }
     let sent = media_type.map_or("no Content-Type".to_owned(), |sent| format!("Content-Type {sent:?}"));
     Err(Failure::new(
@@ -103,12 +138,6 @@ fn deliberate(request: Request) -> Result<Request, Failure> {
         ),
         "send the header `Content-Type: application/json` (for a definition in TOML `application/toml`)",
     ))
-}
-
-/// The media type of a body without its parameters, in lower case.
-pub(crate) fn media_type(headers: &HeaderMap) -> Option<String> {
-    let value = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
-    Some(value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
 }
 
 /// The host names of this server.
@@ -128,8 +157,8 @@ impl Hosts {
     /// Refuses unknown host names. IP addresses are safe, because DNS rebinding needs a name. A request without a host does not come from a browser.
     fn check(&self, request: &Request) -> Result<(), Failure> {
         let named = request.headers().get_all(header::HOST).iter();
-        let named = named.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        let target = request.uri().authority().map(|authority| authority.as_str().to_owned());
+        let named = named.map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let target = request.uri().authority().map(|authority| authority.as_str().into());
         for authority in named.chain(target) {
             let name = host(&authority);
             let is_address = name.parse::<IpAddr>().is_ok()
@@ -163,15 +192,6 @@ fn host(authority: &str) -> String {
 fn head_bytes(request: &Request) -> usize {
     let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 64);
     request.uri().path().len() + request.uri().query().map_or(0, str::len) + headers.sum::<usize>()
-}
-
-/// The problem if there is no memory for a request or an answer.
-pub(crate) fn overloaded() -> Failure {
-    Failure::new(
-        ProblemCode::Overloaded,
-        "the open requests and answers fill the memory that this server has for them",
-        "try again later, with fewer or smaller requests at a time, and read the answers",
-    )
 }
 
 /// The approximate memory of a handler, in bytes.

@@ -137,6 +137,8 @@ impl App {
         explain: bool,
         timeout: Option<Duration>,
     ) -> Result<Proposed<Reply>, ProposeError> {
+        // The other requests that have arrived are read first. Then their proposals reach the node together and share a write.
+        tokio::task::yield_now().await;
         let mut pending = self.begin(headers, command, explain, timeout)?;
         // Normally the node itself ends the proposal in time, because it knows whether the proposal may be applied. This timeout is for a node that hangs.
         let patience = timeout.map(|timeout| timeout + NODE_SLACK);

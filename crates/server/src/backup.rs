@@ -1,9 +1,5 @@
 //! `GET /v1/backup`: the file of a snapshot, read from the disk while the client receives it. At most two of its parts are in memory.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::State;
 use axum::response::Response;
 use quorate::BackupError;
 use quorate_api::problem::ProblemCode;
@@ -11,16 +7,11 @@ use tokio::sync::mpsc;
 
 use crate::app::App;
 use crate::call::Call;
-use crate::connection::Connection;
 use crate::problem::Failure;
 use crate::stream::Parts;
 
 /// `GET /v1/backup`: a backup with every write that was acknowledged before the request.
-pub(crate) async fn backup(
-    State(app): State<App>,
-    Extension(connection): Extension<Arc<Connection>>,
-    call: Call,
-) -> Result<Response, Failure> {
+pub(crate) async fn backup(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let backup = app.node.backup().await.map_err(|error| failure(&error))?;
     let left = backup.bytes();
@@ -36,7 +27,7 @@ pub(crate) async fn backup(
             }
         }
     });
-    let (exchange, patience) = (Some(connection.begin()), app.timeouts.answer);
+    let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
     Ok(Parts { parts, left: Some(left), exchange, patience }.answer("application/octet-stream"))
 }
 

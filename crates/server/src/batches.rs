@@ -1,31 +1,26 @@
 //! `POST /v1/proposals`: one JSON object a line, and one answer a line, as soon as it is known. Client and server may send at the same time.
 
 use std::io;
+use std::mem::take;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use quorate_api::batch::BatchLine;
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::ProblemCode;
 use tokio::sync::mpsc;
 
-use crate::admission::overloaded;
 use crate::app::{App, within};
-use crate::call::{Call, read_json};
-use crate::connection::Connection;
+use crate::call::{Call, overloaded, read_json};
+use crate::connection::{Connection, Held};
 use crate::lines::{Answers, Intake, lines};
 use crate::problem::Failure;
 use crate::stream::Parts;
 
 /// Handles a batch.
-pub(crate) async fn submit(State(app): State<App>, request: Request) -> Result<Response, Failure> {
-    let connection = request.extensions().get::<Arc<Connection>>().cloned();
-    let connection = connection.ok_or_else(|| Failure::internal(Fate::NotAccepted))?;
-    let (head, body) = request.into_parts();
-    let call = Call::from_request(Request::from_parts(head, Body::empty()), &app).await?;
+pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     if call.media_type().as_deref() != Some(MEDIA_TYPE) {
         return Err(Failure::new(
@@ -36,10 +31,10 @@ pub(crate) async fn submit(State(app): State<App>, request: Request) -> Result<R
     }
     let (intake, answers) = lines(&app, &call)?;
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
-    let exchange = Some(connection.begin());
+    let exchange = Some(call.connection.begin());
     let patience = app.timeouts.answer;
     // Both end at the latest with the connection, which drops the receiver.
-    tokio::spawn(read(app, body, connection, intake));
+    tokio::spawn(read(app, body, call.connection, intake));
     tokio::spawn(write(answers, sender));
     Ok(Parts { parts, left: None, exchange, patience }.answer(MEDIA_TYPE))
 }
@@ -55,12 +50,13 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
             frame = within(patience, body.frame()) => frame,
             () = app.stopping.cancelled() => return,
         };
+        let before = unread.len();
         let is_last = match frame {
             Some(Some(Ok(frame))) => {
                 let mut data = frame.into_data().unwrap_or_default();
                 if is_skipping {
                     // The rest of a line that is too long.
-                    let end = memchr(&data);
+                    let end = data.iter().position(|byte| *byte == b'\n');
                     is_skipping = end.is_none();
                     data = end.map_or_else(Bytes::new, |end| data.slice(end + 1..));
                 }
@@ -73,23 +69,19 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
                 let what = format!("the rest of a line did not arrive within {:?}", app.timeouts.body);
                 let failure =
                     Failure::new(ProblemCode::TooSlow, what, "send it faster, or raise timeouts.body");
-                intake.take(Err(failure), connection.hold()).await;
+                intake.take([(Err(failure), connection.hold())]).await;
                 return;
             }
             Some(None) => true,
         };
-        while let Some(end) =
-            memchr(&unread).or_else(|| is_last.then_some(unread.len()).filter(|len| *len > 0))
-        {
-            let line = unread.split_to(end);
-            let _ = (!unread.is_empty()).then(|| unread.split_to(1));
-            if line.trim_ascii().is_empty() {
-                continue;
-            }
-            let mut held = connection.hold();
-            let parsed =
-                if held.grow(line.len()) { read_json::<BatchLine>(&line) } else { Err(overloaded()) };
-            if !intake.take(parsed, held).await {
+        // The bytes from before this frame have no line end.
+        let line_end = unread[before..].iter().rposition(|byte| *byte == b'\n').map(|at| before + at + 1);
+        let whole = unread.split_to(if is_last { unread.len() } else { line_end.unwrap_or(0) });
+        let lines = whole[..].split(|byte| *byte == b'\n');
+        let lines: Vec<&[u8]> = lines.filter(|line| !line.trim_ascii().is_empty()).collect();
+        for some in lines.chunks(LINES_TOGETHER_MAX) {
+            let some: Vec<_> = some.iter().map(|line| parse(&connection, line, line_bytes_max)).collect();
+            if !intake.take(some).await {
                 return;
             }
         }
@@ -97,12 +89,8 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
             return;
         }
         if unread.len() > line_bytes_max || !held.grow_to(unread.len()) {
-            let failure = Failure::new(
-                ProblemCode::TooLarge,
-                format!("a line has more than {line_bytes_max} bytes"),
-                "send less data, or raise limits.body_bytes_max",
-            );
-            if !intake.take(Err(failure), connection.hold()).await {
+            let failure = if unread.len() > line_bytes_max { too_long(line_bytes_max) } else { overloaded() };
+            if !intake.take([(Err(failure), connection.hold())]).await {
                 return;
             }
             unread.clear();
@@ -111,19 +99,29 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
     }
 }
 
-fn memchr(bytes: &[u8]) -> Option<usize> {
-    bytes.iter().position(|byte| *byte == b'\n')
+/// Reads a line and counts its memory.
+fn parse(connection: &Arc<Connection>, line: &[u8], bytes_max: usize) -> (Result<BatchLine, Failure>, Held) {
+    let mut held = connection.hold();
+    if line.len() > bytes_max {
+        return (Err(too_long(bytes_max)), held);
+    }
+    (if held.grow(line.len()) { read_json(line) } else { Err(overloaded()) }, held)
+}
+
+fn too_long(bytes_max: usize) -> Failure {
+    let what = format!("a line has more than {bytes_max} bytes");
+    Failure::new(ProblemCode::TooLarge, what, "send less data, or raise limits.body_bytes_max")
 }
 
 /// Writes the answers. Those that are there at the same time go out together.
 async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
-    let mut part = BytesMut::new();
+    let mut part = Vec::new();
     loop {
         let answer = tokio::select! {
             biased;
             answer = answers.next() => answer,
             () = tokio::task::yield_now(), if !part.is_empty() => {
-                if sender.send(Ok(part.split().freeze())).await.is_err() {
+                if sender.send(Ok(take(&mut part).into())).await.is_err() {
                     return;
                 }
                 continue;
@@ -131,19 +129,21 @@ async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
         };
         let Some(answer) = answer else { break };
         // The types have no value that JSON cannot have.
-        let _ = serde_json::to_writer((&mut part).writer(), &answer);
-        part.put_u8(b'\n');
-        if part.len() >= PART_BYTES && sender.send(Ok(part.split().freeze())).await.is_err() {
+        let _ = serde_json::to_writer(&mut part, &answer);
+        part.push(b'\n');
+        if part.len() >= PART_BYTES && sender.send(Ok(take(&mut part).into())).await.is_err() {
             return;
         }
     }
     if !part.is_empty() {
-        let _ = sender.send(Ok(part.freeze())).await;
+        let _ = sender.send(Ok(part.into())).await;
     }
 }
 
 /// The media type of the requests and the answers.
 pub(crate) const MEDIA_TYPE: &str = "application/x-ndjson";
+/// The maximum number of lines that are parsed before they go to the node.
+const LINES_TOGETHER_MAX: usize = 256;
 /// The maximum number of parts that wait for the client.
 const PARTS_LEN_MAX: usize = 4;
 /// Answers are sent when they are as large as this, in bytes, also if more are there.

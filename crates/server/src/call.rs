@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request};
-use axum::http::HeaderMap;
-use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use axum::extract::Query;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, header};
+use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::body::Body as _;
+use percent_encoding::percent_decode_str;
 use quorate::RequestId;
 use quorate_api::access::Role;
 use quorate_api::header::{
     ACTOR_BYTES_MAX, IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_REQUEST, SessionRequest,
     check_key,
 };
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::ProblemCode;
 use quorate_api::strict::check_json;
 use serde::de::DeserializeOwned;
 
-use crate::admission::{media_type, overloaded};
 use crate::app::App;
 use crate::caller::Caller;
 use crate::connection::{Connection, Held};
@@ -31,7 +31,8 @@ use crate::traces::RequestTrace;
 
 /// One request.
 pub(crate) struct Call {
-    path: BTreeMap<String, String>,
+    /// The variable parts of the path with their names.
+    path: Vec<(&'static str, String)>,
     query: BTreeMap<String, String>,
     headers: HeaderMap,
     trace: Option<Arc<RequestTrace>>,
@@ -40,7 +41,8 @@ pub(crate) struct Call {
     /// The whole body, within its limit.
     pub(crate) body: Bytes,
     /// The memory of the body, counted as long as the call exists.
-    _held: Held,
+    held: Held,
+    pub(crate) connection: Arc<Connection>,
 }
 
 /// The consistency of a read.
@@ -65,68 +67,62 @@ pub(crate) struct WriteHeaders {
     pub(crate) trace: Option<Arc<RequestTrace>>,
 }
 
-impl FromRequest<App> for Call {
-    type Rejection = Failure;
+impl Call {
+    /// Reads the head of a request whose path matches `pattern`.
+    pub(crate) fn new(
+        connection: &Arc<Connection>,
+        pattern: &'static str,
+        mut head: Parts,
+    ) -> Result<Call, Failure> {
+        Ok(Call {
+            path: read_path(pattern, head.uri.path())?,
+            query: read_query(&head.uri)?,
+            headers: head.headers,
+            trace: head.extensions.remove(),
+            caller: head.extensions.remove(),
+            body: Bytes::new(),
+            held: connection.hold(),
+            connection: Arc::clone(connection),
+        })
+    }
 
-    async fn from_request(request: Request, app: &App) -> Result<Call, Failure> {
-        let (mut parts, body) = request.into_parts();
-        let path = match RawPathParams::from_request_parts(&mut parts, app).await {
-            Ok(params) => params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            Err(RawPathParamsRejection::MissingPathParams(_)) => BTreeMap::new(),
-            Err(_) => {
-                return Err(Failure::malformed(
-                    "the path contains bytes that are not UTF-8",
-                    "percent-encode the UTF-8 bytes of the id",
-                ));
-            }
-        };
-        let query = read_query(&parts.uri)?;
-        let body_bytes_max = app.limits.body_bytes_max;
-        let announced = body.size_hint().upper();
-        if announced.is_some_and(|bytes| bytes > body_bytes_max as u64) {
-            return Err(too_large(body_bytes_max));
+    /// Reads the whole body. Memory is taken only for bytes that have arrived, not for the announced length.
+    pub(crate) async fn read_body(&mut self, app: &App, mut body: Body) -> Result<(), Failure> {
+        let bytes_max = app.limits.body_bytes_max;
+        if body.size_hint().upper().is_some_and(|bytes| bytes > bytes_max as u64) {
+            return Err(too_large(bytes_max));
         }
-        let Some(connection) = parts.extensions.get::<Arc<Connection>>() else {
-            tracing::error!("a request has no connection");
-            return Err(Failure::internal(Fate::NotAccepted));
+        let reading = async {
+            let mut bytes = Vec::new();
+            while !body.is_end_stream()
+                && let Some(frame) = body.frame().await
+            {
+                let frame =
+                    frame.map_err(|_| Failure::malformed("the body ended early", "send the whole body"))?;
+                let data = frame.into_data().unwrap_or_default();
+                if bytes.len() + data.len() > bytes_max {
+                    return Err(too_large(bytes_max));
+                }
+                if !self.held.grow(data.len()) {
+                    return Err(overloaded());
+                }
+                bytes.extend_from_slice(&data);
+            }
+            self.body = bytes.into();
+            Ok(())
         };
-        let mut held = connection.hold();
-        let reading = read_body(Limited::new(body, body_bytes_max), body_bytes_max, &mut held);
-        let body = tokio::time::timeout(app.timeouts.body, reading).await.unwrap_or_else(|_| {
+        tokio::time::timeout(app.timeouts.body, reading).await.unwrap_or_else(|_| {
             Err(Failure::new(
                 ProblemCode::TooSlow,
                 format!("the body did not arrive within {:?}", app.timeouts.body),
                 "send it faster, or raise timeouts.body",
             ))
-        })?;
-        let trace = parts.extensions.remove::<Arc<RequestTrace>>();
-        let caller = parts.extensions.remove::<Arc<Caller>>();
-        Ok(Call { path, query, headers: parts.headers, trace, caller, body, _held: held })
+        })
     }
-}
 
-/// Reads the whole body. Memory is taken only for bytes that have arrived, not for the announced length.
-async fn read_body(mut body: Limited<Body>, bytes_max: usize, held: &mut Held) -> Result<Bytes, Failure> {
-    let mut bytes = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| match error.is::<LengthLimitError>() {
-            true => too_large(bytes_max),
-            false => Failure::malformed("the body ended early", "send the whole body"),
-        })?;
-        if let Ok(data) = frame.into_data() {
-            if !held.grow(data.len()) {
-                return Err(overloaded());
-            }
-            bytes.extend_from_slice(&data);
-        }
-    }
-    Ok(bytes.freeze())
-}
-
-impl Call {
     /// A part of the path, decoded. `name` is its name in the table of routes.
     pub(crate) fn path(&self, name: &str) -> String {
-        self.path.get(name).cloned().unwrap_or_default()
+        self.path.iter().find(|part| part.0 == name).map(|part| part.1.clone()).unwrap_or_default()
     }
 
     /// Refuses unknown parameters. If a misspelt parameter were ignored, the caller would not notice.
@@ -305,9 +301,10 @@ impl Call {
         }
     }
 
-    /// A header that may be sent once.
+    /// A header that may be sent once. `name` is in lower case.
     pub(crate) fn header(&self, name: &str) -> Result<Option<&str>, Failure> {
-        let mut values = self.headers.get_all(name).iter();
+        let mut values =
+            self.headers.iter().filter(|(found, _)| found.as_str() == name).map(|(_, value)| value);
         let Some(value) = values.next() else { return Ok(None) };
         if values.next().is_some() {
             return Err(Failure::malformed(format!("the header {name} was sent twice"), "send it once"));
@@ -328,15 +325,51 @@ pub(crate) fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure>
     if bytes.trim_ascii_start().starts_with(b"[") {
         return Err(Failure::malformed("the body is an array", "send a JSON object"));
     }
-    let read = serde_json::from_slice(bytes).map_err(|error| Failure::json(&error))?;
-    let text = std::str::from_utf8(bytes).unwrap_or_default();
-    check_json(text).map_err(|fault| {
+    // One check of the whole text is faster than one for each string. If it fails, the library names the place.
+    let text = std::str::from_utf8(bytes);
+    let read = text.map_or_else(|_| serde_json::from_slice(bytes), serde_json::from_str);
+    let read = read.map_err(|error| Failure::json(&error))?;
+    check_json(text.unwrap_or_default()).map_err(|fault| {
         Failure::malformed(fault.to_string(), "send each key once, and numbers beyond 64 bits as texts")
     })?;
     Ok(read)
 }
 
+/// The variable parts of a path that matches this pattern, decoded and with their names.
+pub(crate) fn read_path(pattern: &'static str, path: &str) -> Result<Vec<(&'static str, String)>, Failure> {
+    let mut parts = Vec::new();
+    for (name, part) in pattern.split('/').zip(path.split('/')) {
+        let Some(name) = name.strip_prefix('{') else { continue };
+        let part = percent_decode_str(part).decode_utf8().map_err(|_| {
+            Failure::malformed(
+                "the path contains bytes that are not UTF-8",
+                "percent-encode the UTF-8 bytes of the id",
+            )
+        })?;
+        parts.push((name.trim_end_matches('}'), part.into_owned()));
+    }
+    Ok(parts)
+}
+
+/// The media type of a body without its parameters, in lower case.
+pub(crate) fn media_type(headers: &HeaderMap) -> Option<String> {
+    let value = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
+    Some(value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
+}
+
+/// The problem if there is no memory for a request or an answer.
+pub(crate) fn overloaded() -> Failure {
+    Failure::new(
+        ProblemCode::Overloaded,
+        "the open requests and answers fill the memory that this server has for them",
+        "try again later, with fewer or smaller requests at a time, and read the answers",
+    )
+}
+
 fn read_query(uri: &axum::http::Uri) -> Result<BTreeMap<String, String>, Failure> {
+    if uri.query().is_none() {
+        return Ok(BTreeMap::new());
+    }
     let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| {
         Failure::malformed("the parameters after `?` cannot be read", "write name=value, joined by `&`")
     })?;

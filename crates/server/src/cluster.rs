@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate::{ClusterError, MemberStatus, NodeStatus, ProposeError};
 use quorate_api::cluster::{ClusterStatus, Member, MemberFailed, NodeConfig, OpenSession, SessionOpened};
@@ -14,7 +13,7 @@ use crate::call::Call;
 use crate::problem::{Failure, json};
 
 /// `GET /v1/cluster`: the state of each member, or the reason why it did not answer in time.
-pub(crate) async fn status(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     // A removed node knows only an old membership.
     if app.node.status().removed {
@@ -87,13 +86,13 @@ pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
 }
 
 /// `GET /v1/config`: the settings of this node, without secrets.
-pub(crate) async fn config(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn config(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     Ok(json(200, &NodeConfig { node: app.node.status().node, settings: app.settings.clone() }))
 }
 
 /// `POST /v1/sessions`.
-pub(crate) async fn open_session(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn open_session(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let OpenSession { id } = call.json()?;
     let session = parse_session(&id).map_err(|error| {

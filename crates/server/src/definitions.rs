@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
 use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
@@ -21,7 +20,7 @@ use crate::problem::{Failure, json};
 use crate::translate;
 
 /// `PUT /v1/machines/{machine}`.
-pub(crate) async fn apply(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let timeout = call.timeout()?;
     let headers = call.write_headers()?;
@@ -67,7 +66,7 @@ pub(crate) async fn apply(State(app): State<App>, call: Call) -> Result<Response
 }
 
 /// `GET /v1/machines`.
-pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["limit", "cursor", "consistency", "timeout"])?;
     let (limit, after) = (call.limit()?, call.cursor()?);
     let _turn = app.large.acquire().await;
@@ -82,7 +81,7 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response,
 }
 
 /// `GET /v1/machines/{machine}`.
-pub(crate) async fn get(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn get(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["version", "consistency", "timeout"])?;
     let machine = call.path("machine");
     let version = call.number("version")?;
@@ -102,7 +101,7 @@ pub(crate) async fn get(State(app): State<App>, call: Call) -> Result<Response, 
 }
 
 /// `DELETE /v1/machines/{machine}`.
-pub(crate) async fn remove(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let machine = call.path("machine");
     app.needs_level("the deletion of a machine needs", CONTEXT_LEVEL).await?;
@@ -118,7 +117,7 @@ pub(crate) async fn remove(State(app): State<App>, call: Call) -> Result<Respons
 }
 
 /// `GET /v1/machines/{machine}/diagram`.
-pub(crate) async fn diagram(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn diagram(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["format", "version", "consistency", "timeout"])?;
     let (machine, version) = (call.path("machine"), call.number("version")?);
     let (draw, media_type): (fn(&Definition, &_) -> String, _) = match call.text("format") {

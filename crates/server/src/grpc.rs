@@ -7,9 +7,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
-use axum::extract::{FromRequest, Request};
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -35,7 +34,6 @@ use tonic_prost::ProstCodec;
 use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt, service_fn};
 
-use crate::access;
 use crate::app::App;
 use crate::call::Call;
 use crate::connection::Connection;
@@ -43,6 +41,7 @@ use crate::feed::Reader;
 use crate::lines::{Answers, Intake, lines};
 use crate::messages::{Empty, Line, Outcome, Part};
 use crate::watch::{BEAT, may_read, problem};
+use crate::{access, admission};
 
 /// The compiled `.proto` file; a test makes it.
 const DESCRIPTOR: &[u8] = include_bytes!("../proto/quorate.bin");
@@ -101,7 +100,6 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 #[derive(Clone)]
 struct Caller {
     app: App,
-    router: Router,
     connection: Arc<Connection>,
     headers: HeaderMap,
     /// The deadline of the client.
@@ -109,18 +107,12 @@ struct Caller {
 }
 
 /// Answers a gRPC request.
-pub(crate) async fn answer(
-    app: App,
-    router: Router,
-    connection: Arc<Connection>,
-    request: Request,
-) -> Response {
+pub(crate) async fn answer(app: App, connection: Arc<Connection>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let caller = Caller {
         headers: forwarded(request.headers()),
         left: request.headers().get("grpc-timeout").and_then(|text| read_timeout(text.to_str().ok()?)),
         app,
-        router,
         connection,
     };
     let exchange = caller.connection.begin();
@@ -277,14 +269,13 @@ impl Caller {
         request.headers_mut().extend(self.headers.clone());
         let json = header::HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::CONTENT_TYPE, json);
-        request.extensions_mut().insert(Arc::clone(&self.connection));
         Ok(request)
     }
 
     /// Sends a request to the HTTP interface. Returns the problem if there is one, and the body.
     async fn ask(&self, method: Method, uri: &str, body: String) -> Result<(Option<Problem>, Bytes), Status> {
         let request = self.request(method, uri, Body::from(body))?;
-        let answer = self.router.clone().oneshot(request).await.unwrap_or_else(|never| match never {});
+        let answer = admission::answer(&self.app, &self.connection, request).await;
         let is_problem = answer.headers().get(header::CONTENT_TYPE).is_some_and(|found| found == MEDIA_TYPE);
         let body = answer.into_body().collect().await.map_err(|error| Status::internal(error.to_string()))?;
         let body = body.to_bytes();
@@ -293,13 +284,10 @@ impl Caller {
     }
 
     /// Checks the access to a stream. Returns the call with its headers.
-    async fn begin(&self, role: Role, uri: &str) -> Result<Call, Status> {
-        let request = self.request(Method::POST, uri, Body::empty())?;
-        let request = access::authorize_for(&self.app, &self.connection.access.clone(), request, role).await;
-        let call = match request {
-            Ok(request) => Call::from_request(request, &self.app).await,
-            Err(failure) => Err(failure),
-        };
+    async fn begin(&self, role: Role, path: &'static str) -> Result<Call, Status> {
+        let (mut head, _) = self.request(Method::POST, path, Body::empty())?.into_parts();
+        let allowed = access::authorize(&self.app, &self.connection.access, &mut head, path, role).await;
+        let call = allowed.and_then(|()| Call::new(&self.connection, path, head));
         call.map_err(|failure| status(&failure.into_problem()))
     }
 }
@@ -330,8 +318,8 @@ async fn take(caller: Caller, mut lines: Streaming<Line>, mut intake: Intake) ->
     while let Some(line) = lines.message().await? {
         let mut held = caller.connection.hold();
         let has_room = held.grow(line.encoded_len());
-        let line = if has_room { line.read() } else { Err(crate::admission::overloaded()) };
-        if !intake.take(line, held).await {
+        let line = if has_room { line.read() } else { Err(crate::call::overloaded()) };
+        if !intake.take([(line, held)]).await {
             break;
         }
     }
@@ -400,7 +388,7 @@ async fn watch(
 
 async fn backup(caller: Caller) -> Result<tonic::Response<Stream<Part>>, Status> {
     let request = caller.request(Method::GET, "/v1/backup", Body::empty())?;
-    let answer = caller.router.clone().oneshot(request).await.unwrap_or_else(|never| match never {});
+    let answer = admission::answer(&caller.app, &caller.connection, request).await;
     let (is_fine, mut body) = (answer.status().is_success(), answer.into_body());
     if !is_fine {
         let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
@@ -562,7 +550,6 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use axum::Router;
     use axum::http::{HeaderMap, HeaderValue, Uri, header};
     use hyper_util::client::legacy::Client;
     use hyper_util::client::legacy::connect::HttpConnector;
@@ -730,7 +717,7 @@ mod tests {
         let app = App::new(guarded.server.node().clone(), &ServerConfig::default());
         let connection = Arc::new(Connection::new(Arc::clone(&app.budget), Access::ByCertificate(None)));
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("Bearer p0"))]);
-        let caller = Caller { app, router: Router::new(), connection, headers, left: None };
+        let caller = Caller { app, connection, headers, left: None };
         let request = Request::new(from_json(&codec("WatchRequest").0, json!({})).unwrap());
         super::watch(caller, codec("Event").0, request).await.unwrap().into_inner().into_inner()
     }

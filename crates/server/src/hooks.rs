@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::extract::State;
 use axum::http::{HeaderMap, Request, StatusCode, Uri, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -34,7 +33,7 @@ use crate::problem::{Failure, json};
 use crate::{proposals, translate};
 
 /// `GET /v1/hooks`.
-pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let read = |registry: &Registry| {
         let behind = |hook: &Hook| registry.feed_len_after(hook.place);
@@ -59,7 +58,7 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response,
 }
 
 /// `PUT /v1/hooks/{name}`.
-pub(crate) async fn set(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
@@ -71,7 +70,7 @@ pub(crate) async fn set(State(app): State<App>, call: Call) -> Result<Response, 
 }
 
 /// `DELETE /v1/hooks/{name}`.
-pub(crate) async fn remove(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     call.no_body()?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
     change(&app, &call, HookChange::Remove).await

@@ -1,6 +1,5 @@
 //! The routes for instances, except for proposals.
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate::{Proposed, RequestId};
 use quorate_api::instance::{CreateInstance, ListPage};
@@ -14,7 +13,7 @@ use crate::problem::{Failure, json};
 use crate::{signed, translate};
 
 /// `POST /v1/machines/{machine}/instances`.
-pub(crate) async fn create(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn create(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let headers = call.write_headers()?;
     let CreateInstance { id, context } = call.json()?;
@@ -39,7 +38,7 @@ pub(crate) async fn create(State(app): State<App>, call: Call) -> Result<Respons
 }
 
 /// `GET /v1/machines/{machine}/instances`.
-pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     if call.text("label").is_some() {
         return Err(Failure::not_supported("`label`: instances by label"));
     }
@@ -66,21 +65,21 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response,
 }
 
 /// `GET /v1/machines/{machine}/count`.
-pub(crate) async fn count(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn count(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let machine = call.path("machine");
     app.read(&call, move |registry| registry.count(&machine)).await?.answer(Ok)
 }
 
 /// `GET /v1/machines/{machine}/instances/{id}`.
-pub(crate) async fn get(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn get(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let (machine, id) = (call.path("machine"), call.path("id"));
     app.read(&call, move |registry| registry.instance(&machine, &id)).await?.answer(Ok)
 }
 
 /// `GET /v1/machines/{machine}/instances/{id}/history`.
-pub(crate) async fn history(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn history(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["from", "limit", "consistency", "timeout"])?;
     let (machine, id) = (call.path("machine"), call.path("id"));
     let (from, limit) = (call.number("from")?, call.limit()?);

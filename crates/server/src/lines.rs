@@ -3,9 +3,10 @@
 //! Lines go to the node as they arrive, so all of them share its writes. A line whose instance has another open line waits for its answer: lines of one
 //! instance are decided in their order, also if the leader changes in between.
 
-use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::Arc;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate::{Pending, ProposeError, Proposed};
@@ -13,7 +14,7 @@ use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
 use quorate_api::outcome::Rejection;
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::mpsc;
 
 use crate::app::App;
 use crate::call::{Call, WriteHeaders, key_request, session_request};
@@ -24,45 +25,55 @@ use crate::{access, proposals, transactions, translate};
 
 /// Takes the lines of a request.
 pub(crate) struct Intake {
-    app: App,
+    lanes: Arc<Lanes>,
     caller: Option<Arc<Caller>>,
     /// The headers of the request, which hold for all lines.
     headers: WriteHeaders,
-    timeout: Option<Duration>,
     knows_roles: bool,
+    /// Gives each instance its lane.
+    hasher: RandomState,
     slots: mpsc::Sender<Slot>,
-    /// The instances of the lines without an answer, oldest first: a hash of each.
-    open: VecDeque<u64>,
-    taken: u64,
-    answered: watch::Receiver<u64>,
     /// When the caller was last found to have its roles.
     checked: Instant,
 }
 
 /// Gives the answers, in the order of the lines.
 pub(crate) struct Answers {
-    app: App,
+    lanes: Arc<Lanes>,
     slots: mpsc::Receiver<Slot>,
-    current: Option<Slot>,
-    /// The number of answers.
-    answered: watch::Sender<u64>,
+    /// The oldest line without an answer: its lane, its proposal and its memory.
+    current: Option<(u64, Sent, Held)>,
 }
 
-/// A line, with its memory.
+/// A line that waits for its turn to be answered.
 enum Slot {
-    Answered(BatchAnswer),
-    Sent {
-        pending: Pending<Reply>,
-        _held: Held,
-    },
-    /// An earlier line has the same instance. A task sends this one when the other has its answer.
-    Later(oneshot::Receiver<BatchAnswer>),
+    /// The server has refused the line.
+    Answered(Box<BatchAnswer>),
+    /// The line is in this lane, and holds this memory.
+    Open(u64, Held),
 }
+
+/// The lines without an answer, by a hash of their instance. If two instances have the same hash, their lines only wait longer.
+struct Lanes {
+    app: App,
+    timeout: Option<Duration>,
+    open: Mutex<HashMap<u64, Lane>>,
+}
+
+/// The open lines of one instance. Only the first line was sent to the node.
+struct Lane {
+    /// `None` while [`Answers`] waits for this line.
+    first: Option<Sent>,
+    /// The other lines, with the time of their arrival.
+    later: VecDeque<(Command, WriteHeaders, Instant)>,
+}
+
+type Sent = Result<Pending<Reply>, ProposeError>;
 
 /// Begins to take the lines of a request.
 pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure> {
     let (slots, taken) = mpsc::channel(LINES_OPEN_MAX);
-    let (answered, timeout) = (watch::Sender::new(0), call.timeout()?);
+    let lanes = Arc::new(Lanes { app: app.clone(), timeout: call.timeout()?, open: Mutex::default() });
     let headers = call.write_headers()?;
     if headers.request_id.is_some() {
         return Err(Failure::malformed(
@@ -71,77 +82,52 @@ pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure
         ));
     }
     let intake = Intake {
-        app: app.clone(),
+        lanes: Arc::clone(&lanes),
         caller: call.caller.clone(),
         headers,
-        timeout,
         knows_roles: app.node.inspect(|status| status.feature_level) >= u64::from(CONTEXT_LEVEL),
+        hasher: RandomState::new(),
         slots,
-        open: VecDeque::new(),
-        taken: 0,
-        answered: answered.subscribe(),
         checked: Instant::now(),
     };
-    Ok((intake, Answers { app: app.clone(), slots: taken, current: None, answered }))
+    Ok((intake, Answers { lanes, slots: taken, current: None }))
 }
 
 impl Intake {
-    /// Takes a line. Waits while too many lines have no answer yet. False if the client has gone.
-    pub(crate) async fn take(&mut self, line: Result<BatchLine, Failure>, held: Held) -> bool {
+    /// Takes lines with their memory. Waits while too many lines have no answer yet. False if the client has gone.
+    pub(crate) async fn take(
+        &mut self,
+        lines: impl IntoIterator<Item = (Result<BatchLine, Failure>, Held)>,
+    ) -> bool {
         if self.checked.elapsed() > CHECK_INTERVAL {
             self.checked = Instant::now();
-            if !access::is_valid(&self.app, self.caller.as_deref()).await {
+            if !access::is_valid(&self.lanes.app, self.caller.as_deref()).await {
                 let what = "the token was revoked, or has other roles now";
                 let failure = Failure::new(ProblemCode::Unauthenticated, what, "connect again");
-                let last = Slot::Answered(BatchAnswer::Problem(failure.into_problem()));
+                let last = Slot::Answered(Box::new(BatchAnswer::Problem(failure.into_problem())));
                 let _ = self.slots.send(last).await;
                 return false;
             }
         }
-        let Ok(place) = self.slots.reserve().await else { return false };
-        let answered = *self.answered.borrow();
-        while self.taken - (self.open.len() as u64) < answered {
-            self.open.pop_front();
-        }
-        let instance = line.as_ref().map_or(0, |line| {
-            let mut hasher = DefaultHasher::new();
-            (&line.machine, &line.id).hash(&mut hasher);
-            hasher.finish()
-        });
-        let slot = match line.and_then(|line| self.command(line)) {
-            Err(failure) => Slot::Answered(BatchAnswer::Problem(failure.into_problem())),
-            Ok(Err(rejection)) => Slot::Answered(BatchAnswer::Outcome(LineOutcome::Rejected(rejection))),
-            Ok(Ok(line)) => match self.open.iter().rposition(|open| *open == instance) {
-                None => self.send(line, held),
-                Some(place) => self.send_after(self.taken - (self.open.len() - place) as u64, line, held),
-            },
+        // All lines are checked before the first is sent, so that they reach the node together and share a write.
+        let check = |(line, held): (Result<BatchLine, Failure>, Held)| {
+            let lane = |line: &BatchLine| self.hasher.hash_one((&line.machine, &line.id));
+            (line.as_ref().map_or(0, lane), line.and_then(|line| self.command(line)), held)
         };
-        place.send(slot);
-        self.open.push_back(instance);
-        self.taken += 1;
-        true
-    }
-
-    fn send(&self, (command, headers): (Command, WriteHeaders), held: Held) -> Slot {
-        match self.app.begin(headers, command, false, self.timeout) {
-            Ok(pending) => Slot::Sent { pending, _held: held },
-            Err(error) => Slot::Answered(answer(&self.app, Err(error))),
+        let checked: Vec<_> = lines.into_iter().map(check).collect();
+        for (lane, command, held) in checked {
+            let Ok(place) = self.slots.reserve().await else { return false };
+            let refused = |answer| Slot::Answered(Box::new(answer));
+            place.send(match command {
+                Err(failure) => refused(BatchAnswer::Problem(failure.into_problem())),
+                Ok(Err(rejection)) => refused(BatchAnswer::Outcome(LineOutcome::Rejected(rejection))),
+                Ok(Ok((command, headers))) => {
+                    self.lanes.add(lane, command, headers);
+                    Slot::Open(lane, held)
+                }
+            });
         }
-    }
-
-    /// Sends a line when another one, by its number from 0, has its answer.
-    fn send_after(&self, other: u64, (command, headers): (Command, WriteHeaders), held: Held) -> Slot {
-        let (app, timeout, mut answered) = (self.app.clone(), self.timeout, self.answered.clone());
-        let (sender, receiver) = oneshot::channel();
-        tokio::spawn(async move {
-            // If the client has gone, the answer is not needed.
-            if answered.wait_for(|answered| *answered > other).await.is_ok() {
-                let proposed = app.propose(headers, command, false, timeout).await;
-                let _ = sender.send(answer(&app, proposed));
-            }
-            drop(held);
-        });
-        Slot::Later(receiver)
+        true
     }
 
     /// The command of a line with its request id. The inner error is a rejection.
@@ -169,23 +155,58 @@ impl Intake {
     }
 }
 
+impl Lanes {
+    /// Sends a line to the node, unless its lane has an open line.
+    fn add(&self, lane: u64, command: Command, headers: WriteHeaders) {
+        match self.open().entry(lane) {
+            Entry::Occupied(lane) => lane.into_mut().later.push_back((command, headers, Instant::now())),
+            Entry::Vacant(lane) => {
+                let first = Some(self.app.begin(headers, command, false, self.timeout));
+                lane.insert(Lane { first, later: VecDeque::new() });
+            }
+        }
+    }
+
+    /// The first line of a lane has its answer. Sends the next line.
+    fn advance(&self, lane: u64) {
+        let mut open = self.open();
+        let Entry::Occupied(mut lane) = open.entry(lane) else { unreachable!("each open line has a lane") };
+        match lane.get_mut().later.pop_front() {
+            Some((command, mut headers, arrived)) => {
+                // The cluster may have forgotten the key of the line while the line waited here.
+                headers.age = headers.age.saturating_add(arrived.elapsed());
+                lane.get_mut().first = Some(self.app.begin(headers, command, false, self.timeout));
+            }
+            None => drop(lane.remove()),
+        }
+    }
+
+    fn open(&self) -> MutexGuard<'_, HashMap<u64, Lane>> {
+        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Answers {
     /// The next answer; `None` after the last one. If this is cancelled, no answer is lost.
     pub(crate) async fn next(&mut self) -> Option<BatchAnswer> {
-        loop {
-            let answer = match &mut self.current {
-                None => {
-                    self.current = Some(self.slots.recv().await?);
-                    continue;
+        let (lane, sent, _) = match &mut self.current {
+            Some(current) => current,
+            None => match self.slots.recv().await? {
+                Slot::Answered(answer) => return Some(*answer),
+                Slot::Open(lane, held) => {
+                    let sent = self.lanes.open().get_mut(&lane).and_then(|lane| lane.first.take());
+                    self.current.insert((lane, sent.expect("the oldest line is the first of its lane"), held))
                 }
-                Some(Slot::Answered(answer)) => answer.clone(),
-                Some(Slot::Sent { pending, .. }) => answer(&self.app, pending.answer().await),
-                Some(Slot::Later(answer)) => answer.await.ok()?,
-            };
-            self.current = None;
-            self.answered.send_modify(|answered| *answered += 1);
-            return Some(answer);
-        }
+            },
+        };
+        let proposed = match sent {
+            Ok(pending) => pending.answer().await,
+            Err(error) => Err(error.clone()),
+        };
+        self.lanes.advance(*lane);
+        self.current = None;
+        Some(answer(&self.lanes.app, proposed))
     }
 }
 

@@ -1,6 +1,5 @@
 //! `/v1/machines/{machine}/migration`: instances of older versions move to the newest version.
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate::Proposed;
 use quorate_api::migration::{MigrationBatch, MigrationFailure};
@@ -12,14 +11,14 @@ use crate::problem::{Failure, json};
 use crate::translate;
 
 /// `GET`: where the instances would go.
-pub(crate) async fn plan(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn plan(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let machine = call.path("machine");
     app.read_with_time(&call, move |registry, now_ms| registry.migration(&machine, now_ms)).await?.answer(Ok)
 }
 
 /// `POST`: moves a limited number of instances.
-pub(crate) async fn migrate(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn migrate(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["cursor", "timeout"])?;
     call.no_body()?;
     let (machine, after) = (call.path("machine"), call.cursor()?);

@@ -1,6 +1,5 @@
 //! The routes for principals: list, add, revoke.
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate_api::access::{AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role};
 use quorate_api::problem::ProblemCode;
@@ -16,7 +15,7 @@ use crate::problem::{Failure, json};
 use crate::{proposals, translate};
 
 /// `GET /v1/principals`. Tokens are not known, and their hashes are not shown.
-pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let table = app.read(&call, |registry| Ok(registry.principals())).await?;
     table.answer(|table| {
@@ -31,7 +30,7 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> Result<Response,
 }
 
 /// `PUT /v1/principals/{name}`.
-pub(crate) async fn add(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
     let AddPrincipal { roles, token_sha256 } = call.json()?;
     if call.caller.is_none() {
         return Err(refused(
@@ -56,13 +55,13 @@ pub(crate) async fn add(State(app): State<App>, call: Call) -> Result<Response, 
 }
 
 /// `DELETE /v1/principals/{name}`.
-pub(crate) async fn revoke(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn revoke(app: App, call: Call) -> Result<Response, Failure> {
     let name = call.path("name");
     submit(&app, &call, name.clone(), AccessChange::Revoke { name }, false).await
 }
 
 /// `PUT /v1/principals/{name}/key`.
-pub(crate) async fn add_key(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn add_key(app: App, call: Call) -> Result<Response, Failure> {
     let AddKey { public_key } = call.json()?;
     let bytes = from_hex(&public_key).ok_or_else(|| {
         Failure::malformed("`public_key` is not an Ed25519 key", "send 32 bytes as 64 lower-case hex digits")
@@ -72,7 +71,7 @@ pub(crate) async fn add_key(State(app): State<App>, call: Call) -> Result<Respon
 }
 
 /// `DELETE /v1/principals/{name}/key`.
-pub(crate) async fn revoke_key(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn revoke_key(app: App, call: Call) -> Result<Response, Failure> {
     change_key(&app, &call, None).await
 }
 

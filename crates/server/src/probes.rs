@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate::Stale;
 use quorate_api::cluster::{Health, HealthCheck};
@@ -15,14 +14,14 @@ use crate::cluster::member;
 use crate::problem::{Failure, json};
 
 /// `GET /livez` fails only if the node must be restarted.
-pub(crate) async fn livez(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn livez(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["verbose", "exclude"])?;
     let verbose = call.flag("verbose")?;
     report(verbose, &select(&call, &["loop"])?, vec![check_loop(&app).await])
 }
 
 /// `GET /readyz` fails while requests to this node would wait or fail.
-pub(crate) async fn readyz(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn readyz(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["verbose", "exclude"])?;
     let verbose = call.flag("verbose")?;
     let excluded = select(&call, &["loop", "member", "leader", "applied", "disk", "damage"])?;
@@ -35,7 +34,7 @@ pub(crate) async fn readyz(State(app): State<App>, call: Call) -> Result<Respons
 }
 
 /// `GET /metrics`: the metrics of the node and of the HTTP interface.
-pub(crate) async fn metrics(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn metrics(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let sizes = app.node.read_stale(|registry| (registry.instances(), registry.bytes()));
     // A node that hangs still shows its other metrics.

@@ -227,7 +227,10 @@ fn answer<T: Serialize>(status: u16, media_type: &'static str, body: &T) -> Resp
             (StatusCode::INTERNAL_SERVER_ERROR, Vec::new())
         }
     };
-    (status, [(header::CONTENT_TYPE, media_type)], bytes).into_response()
+    let mut response = Response::new(bytes.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
 }
 
 fn fate(fate: Fate) -> problem::Fate {

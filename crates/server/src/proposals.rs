@@ -1,6 +1,5 @@
 //! `POST /v1/machines/{machine}/instances/{id}/proposals`: translates the request into a command and the reply into an outcome.
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate::{ProposeError, Proposed};
 use quorate_api::access::roles_for;
@@ -14,7 +13,7 @@ use crate::problem::{Failure, json};
 use crate::{signed, translate};
 
 /// Handles a proposal.
-pub(crate) async fn submit(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["explain", "timeout"])?;
     let explain = call.flag("explain")?;
     let mut headers = call.write_headers()?;

@@ -1,16 +1,15 @@
-//! The table of routes. It is used by the router, by `GET /`, and for the answers to unknown paths and methods.
+//! The table of routes. It is used to find the handler of a request, by `GET /`, and for the answers to unknown paths and methods.
 
-use axum::Router;
-use axum::extract::{MatchedPath, State};
+use std::pin::Pin;
+
+use axum::body::Body;
 use axum::http::{HeaderValue, Method, Uri};
-use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use axum::routing::{MethodRouter, delete, get, post, put};
 use quorate_api::access::Role;
 use quorate_api::problem::ProblemCode;
 use serde::Serialize;
 
-use crate::admission::wrap;
+use self::Handler::{Streaming, Whole};
 use crate::app::App;
 use crate::call::Call;
 use crate::problem::{Failure, json};
@@ -25,346 +24,350 @@ pub(crate) struct Route {
     pub(crate) path: &'static str,
     pub(crate) does: &'static str,
     /// The role that a client needs if the server has certificates. `None`: everyone may use the route, because probes have no certificates.
-    needs: Option<Role>,
-    handler: fn() -> MethodRouter<App>,
+    pub(crate) needs: Option<Role>,
+    pub(crate) handler: Handler,
 }
 
-/// Every route.
+/// The function that answers the requests of a route.
+pub(crate) enum Handler {
+    /// It runs when the whole body has arrived.
+    Whole(fn(App, Call) -> Answering),
+    /// It reads the body itself.
+    Streaming(fn(App, Call, Body) -> Answering),
+}
+
+type Answering = Pin<Box<dyn Future<Output = Result<Response, Failure>> + Send>>;
+
+/// Every route. No request matches two of them.
 static ROUTES: &[Route] = &[
-    Route { method: "GET", path: "/", does: "this list", needs: Some(Role::Reader), handler: || get(index) },
+    Route {
+        method: "GET",
+        path: "/",
+        does: "this list",
+        needs: Some(Role::Reader),
+        handler: Whole(|app, call| Box::pin(index(app, call))),
+    },
     Route {
         method: "PUT",
         path: "/v1/machines/{machine}",
         does: "apply a definition (TOML or JSON)",
         needs: Some(Role::Definer),
-        handler: || put(definitions::apply),
+        handler: Whole(|app, call| Box::pin(definitions::apply(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines",
         does: "list the machines (?limit=&cursor=)",
         needs: Some(Role::Reader),
-        handler: || get(definitions::list),
+        handler: Whole(|app, call| Box::pin(definitions::list(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines/{machine}",
         does: "show a definition (?version=)",
         needs: Some(Role::Reader),
-        handler: || get(definitions::get),
+        handler: Whole(|app, call| Box::pin(definitions::get(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/machines/{machine}/instances",
         does: "create an instance",
         needs: Some(Role::Proposer),
-        handler: || post(instances::create),
+        handler: Whole(|app, call| Box::pin(instances::create(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines/{machine}/instances",
         does: "list instances (?state=&older_than=1h&where=&limit=&cursor=)",
         needs: Some(Role::Reader),
-        handler: || get(instances::list),
+        handler: Whole(|app, call| Box::pin(instances::list(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines/{machine}/count",
         does: "count instances by state",
         needs: Some(Role::Reader),
-        handler: || get(instances::count),
+        handler: Whole(|app, call| Box::pin(instances::count(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines/{machine}/instances/{id}",
         does: "show an instance",
         needs: Some(Role::Reader),
-        handler: || get(instances::get),
+        handler: Whole(|app, call| Box::pin(instances::get(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/machines/{machine}/instances/{id}/proposals",
         does: "propose an event or a target state (?explain=true)",
         needs: Some(Role::Proposer),
-        handler: || post(proposals::submit),
+        handler: Whole(|app, call| Box::pin(proposals::submit(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines/{machine}/instances/{id}/history",
         does: "show the history of an instance (?from=&limit=)",
         needs: Some(Role::Reader),
-        handler: || get(instances::history),
+        handler: Whole(|app, call| Box::pin(instances::history(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/sessions",
         does: "open a session",
         needs: Some(Role::Proposer),
-        handler: || post(cluster::open_session),
+        handler: Whole(|app, call| Box::pin(cluster::open_session(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/cluster",
         does: "show the state of every node",
         needs: Some(Role::Reader),
-        handler: || get(cluster::status),
+        handler: Whole(|app, call| Box::pin(cluster::status(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/config",
         does: "show the settings of this node, without secrets",
         needs: Some(Role::Operator),
-        handler: || get(cluster::config),
+        handler: Whole(|app, call| Box::pin(cluster::config(app, call))),
     },
     Route {
         method: "GET",
         path: "/livez",
         does: "whether the node runs",
         needs: None,
-        handler: || get(probes::livez),
+        handler: Whole(|app, call| Box::pin(probes::livez(app, call))),
     },
     Route {
         method: "GET",
         path: "/readyz",
         does: "whether the node serves",
         needs: None,
-        handler: || get(probes::readyz),
+        handler: Whole(|app, call| Box::pin(probes::readyz(app, call))),
     },
     Route {
         method: "GET",
         path: "/metrics",
         does: "metrics for Prometheus",
         needs: Some(Role::Reader),
-        handler: || get(probes::metrics),
+        handler: Whole(|app, call| Box::pin(probes::metrics(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines/{machine}/diagram",
         does: "draw a machine with the number of instances in each state (?format=svg)",
         needs: Some(Role::Reader),
-        handler: || get(definitions::diagram),
+        handler: Whole(|app, call| Box::pin(definitions::diagram(app, call))),
     },
     Route {
         method: "DELETE",
         path: "/v1/machines/{machine}",
         does: "delete a machine without instances",
         needs: Some(Role::Definer),
-        handler: || delete(definitions::remove),
+        handler: Whole(|app, call| Box::pin(definitions::remove(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/machines/{machine}/migration",
         does: "show where the instances of older versions would go",
         needs: Some(Role::Reader),
-        handler: || get(migration::plan),
+        handler: Whole(|app, call| Box::pin(migration::plan(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/machines/{machine}/migration",
         does: "move instances to the newest version, some in each call (?cursor=)",
         needs: Some(Role::Definer),
-        handler: || post(migration::migrate),
+        handler: Whole(|app, call| Box::pin(migration::migrate(app, call))),
     },
     Route {
         method: "DELETE",
         path: "/v1/machines/{machine}/instances/{id}",
         does: "delete an instance in a final state (?force=true)",
         needs: Some(Role::Proposer),
-        handler: || delete(take::delete),
+        handler: Whole(|app, call| Box::pin(take::delete(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/machines/{machine}/take",
         does: "move the oldest instance of a state (?wait=30s)",
         needs: Some(Role::Proposer),
-        handler: || post(take::submit),
+        handler: Whole(|app, call| Box::pin(take::submit(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/transactions",
         does: "several creations and proposals, all or none",
         needs: Some(Role::Proposer),
-        handler: || post(transactions::submit),
+        handler: Whole(|app, call| Box::pin(transactions::submit(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/proposals",
         does: "many creations and proposals, one a line, each with its own answer",
         needs: Some(Role::Proposer),
-        handler: || post(batches::submit),
+        handler: Streaming(|app, call, body| Box::pin(batches::submit(app, call, body))),
     },
     Route {
         method: "GET",
         path: "/v1/watch",
         does: "follow all changes as server-sent events (?machine=&id=&state=&from=)",
         needs: Some(Role::Reader),
-        handler: || get(watch::watch),
+        handler: Whole(|app, call| Box::pin(watch::watch(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/cluster/members",
         does: "add a node",
         needs: Some(Role::Operator),
-        handler: || post(steering::add),
+        handler: Whole(|app, call| Box::pin(steering::add(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/cluster/members/{node}/promote",
         does: "make a learner a voter",
         needs: Some(Role::Operator),
-        handler: || post(steering::promote),
+        handler: Whole(|app, call| Box::pin(steering::promote(app, call))),
     },
     Route {
         method: "DELETE",
         path: "/v1/cluster/members/{node}",
         does: "remove a node forever",
         needs: Some(Role::Operator),
-        handler: || delete(steering::remove),
+        handler: Whole(|app, call| Box::pin(steering::remove(app, call))),
     },
     Route {
         method: "POST",
         path: "/v1/cluster/transfer",
         does: "make another node the leader",
         needs: Some(Role::Operator),
-        handler: || post(steering::transfer),
+        handler: Whole(|app, call| Box::pin(steering::transfer(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/principals",
         does: "list the principals with their roles",
         needs: Some(Role::Operator),
-        handler: || get(principals::list),
+        handler: Whole(|app, call| Box::pin(principals::list(app, call))),
     },
     Route {
         method: "PUT",
         path: "/v1/principals/{name}",
         does: "add a principal: a token or a client certificate with its roles",
         needs: Some(Role::Operator),
-        handler: || put(principals::add),
+        handler: Whole(|app, call| Box::pin(principals::add(app, call))),
     },
     Route {
         method: "DELETE",
         path: "/v1/principals/{name}",
         does: "revoke the token or the roles of a principal",
         needs: Some(Role::Operator),
-        handler: || delete(principals::revoke),
+        handler: Whole(|app, call| Box::pin(principals::revoke(app, call))),
     },
     Route {
         method: "PUT",
         path: "/v1/principals/{name}/key",
         does: "give a principal a public key for signed proposals",
         needs: Some(Role::Operator),
-        handler: || put(principals::add_key),
+        handler: Whole(|app, call| Box::pin(principals::add_key(app, call))),
     },
     Route {
         method: "DELETE",
         path: "/v1/principals/{name}/key",
         does: "revoke the public key of a principal",
         needs: Some(Role::Operator),
-        handler: || delete(principals::revoke_key),
+        handler: Whole(|app, call| Box::pin(principals::revoke_key(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/hooks",
         does: "list the hooks with their positions and errors",
         needs: Some(Role::Operator),
-        handler: || get(hooks::list),
+        handler: Whole(|app, call| Box::pin(hooks::list(app, call))),
     },
     Route {
         method: "PUT",
         path: "/v1/hooks/{name}",
         does: "add, change, pause, resume or move a hook: an address that gets events",
         needs: Some(Role::Operator),
-        handler: || put(hooks::set),
+        handler: Whole(|app, call| Box::pin(hooks::set(app, call))),
     },
     Route {
         method: "DELETE",
         path: "/v1/hooks/{name}",
         does: "delete a hook",
         needs: Some(Role::Operator),
-        handler: || delete(hooks::remove),
+        handler: Whole(|app, call| Box::pin(hooks::remove(app, call))),
     },
     Route {
         method: "PUT",
         path: "/v1/log-level",
         does: "change the level of this node's log",
         needs: Some(Role::Operator),
-        handler: || put(log::set_level),
+        handler: Whole(|_, call| Box::pin(log::set_level(call))),
     },
     Route {
         method: "GET",
         path: "/v1/backup",
         does: "take a backup of the cluster",
         needs: Some(Role::Operator),
-        handler: || get(backup::backup),
+        handler: Whole(|app, call| Box::pin(backup::backup(app, call))),
     },
     Route {
         method: "GET",
         path: "/ui",
         does: "the console, a page that shows the cluster and its machines",
         needs: None,
-        handler: || get(ui::redirect),
+        handler: Whole(|app, call| Box::pin(ui::redirect(app, call))),
     },
-    Route { method: "GET", path: "/ui/", does: "the same", needs: None, handler: || get(ui::page) },
+    Route {
+        method: "GET",
+        path: "/ui/",
+        does: "the same",
+        needs: None,
+        handler: Whole(|app, call| Box::pin(ui::page(app, call))),
+    },
     Route {
         method: "GET",
         path: "/ui/{file}",
         does: "its scripts and its style",
         needs: None,
-        handler: || get(ui::part),
+        handler: Whole(|app, call| Box::pin(ui::part(app, call))),
     },
     Route {
         method: "GET",
         path: "/v1/access",
         does: "show who you are and what you may do",
         needs: Some(Role::Reader),
-        handler: || get(ui::access),
+        handler: Whole(|app, call| Box::pin(ui::access(app, call))),
     },
     Route {
         method: "GET",
         path: "/openapi.json",
         does: "the description of all routes (OpenAPI 3.1)",
         needs: Some(Role::Reader),
-        handler: || get(openapi::get),
+        handler: Whole(|_, call| Box::pin(openapi::get(call))),
     },
 ];
-
-/// The router.
-pub(crate) fn router(app: App) -> Router {
-    let mut router = Router::new();
-    for route in ROUTES {
-        router = router.route(route.path, (route.handler)());
-    }
-    router
-        .method_not_allowed_fallback(wrong_method)
-        .fallback(unknown)
-        .layer(from_fn_with_state(app.clone(), wrap))
-        .with_state(app)
-}
 
 /// All routes.
 pub(crate) fn all() -> &'static [Route] {
     ROUTES
 }
 
-fn route(method: &Method, matched: Option<&MatchedPath>) -> Option<&'static Route> {
+/// The route of a request.
+pub(crate) fn find(method: &Method, path: &str) -> Option<&'static Route> {
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    let path = matched?.as_str();
-    ROUTES.iter().find(|route| route.method == method && route.path == path)
+    ROUTES.iter().find(|route| route.method == method && matches(route.path, path))
 }
 
-/// The role that a request needs. `None`: it needs no identity. An unknown route or method needs the lowest role.
-pub(crate) fn needed_role(method: &Method, matched: Option<&MatchedPath>) -> Option<Role> {
-    route(method, matched).map_or(Some(Role::Reader), |route| route.needs)
-}
-
-/// Whether a request changes something if it is allowed.
-pub(crate) fn changes(method: &Method, matched: Option<&MatchedPath>) -> bool {
-    route(method, matched).is_some_and(|route| route.method != "GET")
+/// The pattern that a path matches with any method, for metrics and traces.
+pub(crate) fn pattern(path: &str) -> &'static str {
+    ROUTES.iter().find(|route| matches(route.path, path)).map_or("unmatched", |route| route.path)
 }
 
 /// `GET /`.
-async fn index(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+async fn index(app: App, call: Call) -> Result<Response, Failure> {
     #[derive(Serialize)]
     struct Index {
         name: &'static str,
@@ -386,7 +389,7 @@ async fn index(State(app): State<App>, call: Call) -> Result<Response, Failure> 
     Ok(json(200, &index))
 }
 
-async fn unknown(method: Method, uri: Uri) -> Failure {
+fn unknown(method: &Method, uri: &Uri) -> Failure {
     let near = quorate_machine::did_you_mean(uri.path(), ROUTES.iter().map(|route| route.path));
     let hint = match near {
         Some(near) => format!("did you mean {near}? `GET /` lists all routes"),
@@ -395,9 +398,13 @@ async fn unknown(method: Method, uri: Uri) -> Failure {
     Failure::new(ProblemCode::UnknownRoute, format!("there is no route {method} {}", uri.path()), hint)
 }
 
-async fn wrong_method(method: Method, uri: Uri) -> Failure {
+/// The answer to a request without a route.
+pub(crate) fn missing(method: &Method, uri: &Uri) -> Failure {
     let methods: Vec<&str> =
         ROUTES.iter().filter(|route| matches(route.path, uri.path())).map(|route| route.method).collect();
+    if methods.is_empty() {
+        return unknown(method, uri);
+    }
     let methods = methods.join(", ");
     let failure = Failure::new(
         ProblemCode::MethodNotAllowed,
@@ -410,13 +417,16 @@ async fn wrong_method(method: Method, uri: Uri) -> Failure {
     }
 }
 
-/// Whether a path matches the pattern of a route. A part in braces matches every text.
+/// Whether a path matches the pattern of a route. A part in braces matches every text, but the last part must not be empty.
 fn matches(pattern: &str, path: &str) -> bool {
-    let (mut pattern, mut path) = (pattern.split('/'), path.split('/'));
+    if pattern.ends_with('/') != path.ends_with('/') {
+        return false;
+    }
+    let [mut pattern, mut path] = [pattern, path].map(|text| text.as_bytes().split(|byte| *byte == b'/'));
     loop {
         match (pattern.next(), path.next()) {
             (None, None) => return true,
-            (Some(wanted), Some(part)) if wanted.starts_with('{') || wanted == part => {}
+            (Some(wanted), Some(part)) if wanted.starts_with(b"{") || wanted == part => {}
             (None | Some(_), None | Some(_)) => return false,
         }
     }
@@ -435,9 +445,9 @@ pub(crate) mod tests {
     use quorate_machine::{AccessChange, Command, Hash, Principal};
     use sha2::{Digest, Sha256};
     use tempfile::TempDir;
-    use tower::ServiceExt;
 
-    use super::{ROUTES, router};
+    use super::ROUTES;
+    use crate::admission::answer;
     use crate::app::App;
     use crate::caller::Caller;
     use crate::config::{MemberSettings, ServerConfig};
@@ -527,8 +537,8 @@ pub(crate) mod tests {
                 access = Access::Open;
             }
             let connection = Connection::new(Arc::clone(&self.app.budget), access);
-            let request = request.extension(Arc::new(connection)).body(Body::from(body.to_owned())).unwrap();
-            let answer = router(self.app.clone()).oneshot(request).await.unwrap();
+            let request = request.body(Body::from(body.to_owned())).unwrap();
+            let answer = answer(&self.app, &Arc::new(connection), request).await;
             let status = answer.status().as_u16();
             let body = axum::body::to_bytes(answer.into_body(), 1 << 20).await.unwrap();
             (status, String::from_utf8_lossy(&body).into_owned())

@@ -26,7 +26,6 @@ use crate::access::tell_if_open;
 use crate::app::App;
 use crate::config::{ConfigError, ServerConfig};
 use crate::hooks;
-use crate::routes::router;
 
 /// Starts servers.
 pub struct Server;
@@ -127,13 +126,11 @@ impl Server {
         let (stopping, connections) = (app.stopping.clone(), TaskTracker::new());
         let deliveries = (hooks::run(app.clone()), stopping.clone());
         tokio::spawn(async move { deliveries.1.run_until_cancelled(deliveries.0).await });
-        let router = router(app.clone());
         if tls.is_some() {
             let (app, stopping) = (app.clone(), stopping.clone());
             connections.spawn(async move { stopping.run_until_cancelled(tell_if_open(app)).await });
         }
-        let acceptor =
-            tokio::spawn(accept(listener, tls, app, router, stopping.clone(), connections.clone()));
+        let acceptor = tokio::spawn(accept(listener, tls, app, stopping.clone(), connections.clone()));
         stop_with_the_node(&node, &stopping);
         tracing::info!(node = config.node.id, api = %api_address, peer = %peer_address, "server started");
         let patience = config.timeouts.shutdown;

@@ -3,7 +3,6 @@
 
 use std::time::Instant;
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate::{ClusterError, Level};
 use quorate_api::cluster::{AddMember, LeaderIs, MemberAdded, MemberChanged, Transfer};
@@ -14,7 +13,7 @@ use crate::config::host_and_port;
 use crate::problem::{Failure, json};
 
 /// `POST /v1/cluster/transfer`: hands the leadership to another node.
-pub(crate) async fn transfer(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn transfer(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let wanted: Transfer = if call.body.is_empty() { Transfer::default() } else { call.json()? };
     if wanted.to == Some(0) {
@@ -25,7 +24,7 @@ pub(crate) async fn transfer(State(app): State<App>, call: Call) -> Result<Respo
 }
 
 /// `POST /v1/cluster/members`: adds a node. It becomes a voter when it has caught up.
-pub(crate) async fn add(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let AddMember { id, peer, voter, replaces, feature_level_max, engine_level_max } = call.json()?;
     let reachable = host_and_port(&peer).and_then(|(_, port)| match port {
@@ -54,14 +53,14 @@ pub(crate) async fn add(State(app): State<App>, call: Call) -> Result<Response, 
 }
 
 /// `POST /v1/cluster/members/{node}/promote`: makes a learner a voter when it has caught up.
-pub(crate) async fn promote(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn promote(app: App, call: Call) -> Result<Response, Failure> {
     let id = member(&call)?;
     ask_leader(&app, &call, app.node.promote_member(id)).await?;
     Ok(json(200, &MemberChanged { id }))
 }
 
 /// `DELETE /v1/cluster/members/{node}`: removes a node forever.
-pub(crate) async fn remove(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     let id = member(&call)?;
     ask_leader(&app, &call, app.node.remove_member(id)).await?;
     Ok(json(200, &MemberChanged { id }))

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate::{Proposed, RequestId, Stale};
@@ -42,7 +41,7 @@ impl Lines {
 }
 
 /// Handles a take.
-pub(crate) async fn submit(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["after", "timeout", "wait"])?;
     let wait = call.duration("wait")?.unwrap_or_default();
     let until = Instant::now() + wait;
@@ -156,7 +155,7 @@ fn headers_of(call: &Call, attempt: u64) -> Result<WriteHeaders, Failure> {
 }
 
 /// `DELETE /v1/machines/{machine}/instances/{id}`.
-pub(crate) async fn delete(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn delete(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["force", "reason", "timeout"])?;
     let (machine, id, force) = (call.path("machine"), call.path("id"), call.flag("force")?);
     if force {

@@ -4,10 +4,9 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::task::Poll;
-use std::time::Instant;
+use std::time::Duration;
 
-use axum::extract::{MatchedPath, Request};
-use axum::http::header;
+use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text;
@@ -43,14 +42,14 @@ pub(crate) struct Telemetry {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct RequestLabels {
     method: &'static str,
-    route: String,
+    route: &'static str,
     status: u16,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct RouteLabels {
     method: &'static str,
-    route: String,
+    route: &'static str,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -117,6 +116,20 @@ impl Telemetry {
         }
     }
 
+    /// Counts an answered request. `route` is the pattern and not the path, because the number of paths is unlimited.
+    pub(crate) fn count_request(
+        &self,
+        method: &Method,
+        route: &'static str,
+        status: u16,
+        duration: Duration,
+    ) {
+        let method = method_word(method);
+        tracing::debug!(method, route, status, duration_us = duration.as_micros(), "request");
+        self.durations.get_or_create(&RouteLabels { method, route }).observe(duration.as_secs_f64());
+        self.requests.get_or_create(&RequestLabels { method, route, status }).inc();
+    }
+
     /// Counts the outcome of a proposal or a creation.
     pub(crate) fn count_outcome(&self, outcome: &'static str) {
         self.proposals.get_or_create(&OutcomeLabels { outcome }).inc();
@@ -133,32 +146,14 @@ impl Telemetry {
     }
 }
 
-/// Measures every request. The label is the pattern of the route and not the path, because the number of paths is unlimited.
-pub(crate) async fn observe(
-    metrics: &Telemetry,
-    request: Request,
-    next: impl AsyncFnOnce(Request) -> Response,
-) -> Response {
-    let begin = Instant::now();
-    let method = method_word(request.method());
-    let route = request.extensions().get::<MatchedPath>().map_or("unmatched", MatchedPath::as_str).to_owned();
-    let response = guarded(next(request)).await;
-    let (status, duration) = (response.status().as_u16(), begin.elapsed());
-    tracing::debug!(method, route, status, duration_us = duration.as_micros(), "request");
-    let labels = RouteLabels { method, route: route.clone() };
-    metrics.durations.get_or_create(&labels).observe(duration.as_secs_f64());
-    metrics.requests.get_or_create(&RequestLabels { method, route, status }).inc();
-    response
-}
-
 /// Runs a handler. If it panics, the client gets an error answer and the log a message. This is safe, because handlers only translate. A panic in the node
 /// itself stops the node.
-async fn guarded(handler: impl Future<Output = Response>) -> Response {
+pub(crate) async fn guarded(handler: impl Future<Output = Result<Response, Failure>>) -> Response {
     let mut handler = pin!(handler);
     poll_fn(|context| {
         // After a panic this returns an answer, so the handler is not polled again.
         match catch_unwind(AssertUnwindSafe(|| handler.as_mut().poll(context))) {
-            Ok(poll) => poll,
+            Ok(poll) => poll.map(IntoResponse::into_response),
             Err(_) => {
                 tracing::error!("a handler panicked");
                 Poll::Ready(Failure::internal(Fate::Unknown).into_response())
@@ -169,7 +164,7 @@ async fn guarded(handler: impl Future<Output = Response>) -> Response {
 }
 
 /// The label for a method. Clients could send any number of unknown methods.
-fn method_word(method: &axum::http::Method) -> &'static str {
+fn method_word(method: &Method) -> &'static str {
     match method.as_str() {
         "GET" => "GET",
         "HEAD" => "HEAD",
@@ -200,7 +195,7 @@ mod tests {
         let text = String::from_utf8_lossy(&body).into_owned();
         assert!(text.contains(r#""code":"internal""#) && text.contains(r#""fate":"unknown""#), "{text}");
         assert!(!text.contains("secret"), "{text}");
-        let fine = guarded(async { "fine".into_response() }).await;
+        let fine = guarded(async { Ok("fine".into_response()) }).await;
         assert_eq!(fine.status(), 200);
     }
 }

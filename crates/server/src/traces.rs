@@ -5,14 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use axum::extract::{MatchedPath, Request};
-use axum::http::HeaderMap;
-use axum::response::Response;
+use axum::extract::Request;
+use axum::http::{HeaderMap, Method};
 use quorate_api::header::{BAGGAGE, TRACEPARENT};
 use tokio::sync::broadcast;
-use tracing::Instrument;
 
-use crate::app::App;
 use crate::config::TraceSettings;
 
 /// A trace, and the place of a span in it.
@@ -56,9 +53,15 @@ pub(crate) struct RequestTrace {
     /// Whether the request is sampled and there is a collector. Only then the leader records its steps.
     pub(crate) is_exported: bool,
     pub(crate) baggage: Option<String>,
+    begin: SystemTime,
 }
 
 impl RequestTrace {
+    /// Names the trace in the lines of the log. The span has the highest level, so it appears at every log level.
+    pub(crate) fn lines(&self) -> tracing::Span {
+        tracing::error_span!("request", trace_id = self.trace_id)
+    }
+
     /// The trace context for the leader.
     pub(crate) fn traceparent(&self) -> String {
         format!("00-{}-{}-01", self.trace_id, self.span_id)
@@ -98,6 +101,23 @@ impl Tracer {
         self.spans.subscribe()
     }
 
+    /// Begins the span of a traced request, and adds its trace to the request.
+    pub(crate) fn begin(&self, request: &mut Request) -> Option<Arc<RequestTrace>> {
+        let trace = Arc::new(self.trace(request.uri().path(), request.headers())?);
+        request.extensions_mut().insert(Arc::clone(&trace));
+        Some(trace)
+    }
+
+    /// Ends the span of a request.
+    pub(crate) fn end(&self, trace: Arc<RequestTrace>, method: &Method, route: &str, status: u16) {
+        if trace.is_exported {
+            let (method, route) = (method.to_string(), route.to_owned());
+            let (begin, end) = (trace.begin, SystemTime::now());
+            // Without a receiver the export has ended, because the server stops.
+            let _ = self.spans.send(RequestSpan { trace, method, route, status, begin, end });
+        }
+    }
+
     /// The trace of a request. `None` if the client sent no trace context and the request is not sampled here.
     fn trace(&self, path: &str, headers: &HeaderMap) -> Option<RequestTrace> {
         let sent = headers.get(TRACEPARENT).and_then(|value| value.to_str().ok());
@@ -110,7 +130,8 @@ impl Tracer {
         };
         let is_exported = is_sampled && has_collector;
         let baggage = is_exported.then(|| baggage(headers)).flatten();
-        Some(RequestTrace { trace_id, parent_id, span_id: random_id::<8>()?, is_exported, baggage })
+        let (span_id, begin) = (random_id::<8>()?, SystemTime::now());
+        Some(RequestTrace { trace_id, parent_id, span_id, is_exported, baggage, begin })
     }
 
     /// Whether a request without a trace context is sampled. Probes and `/metrics` are not.
@@ -120,32 +141,6 @@ impl Tracer {
             && path.starts_with("/v1/")
             && self.untraced.fetch_add(1, Ordering::Relaxed).is_multiple_of(one_in)
     }
-}
-
-/// Answers a request within its trace.
-pub(crate) async fn trace(
-    app: &App,
-    mut request: Request,
-    next: impl AsyncFnOnce(Request) -> Response,
-) -> Response {
-    let Some(trace) = app.tracer.trace(request.uri().path(), request.headers()) else {
-        return next(request).await;
-    };
-    let trace = Arc::new(trace);
-    request.extensions_mut().insert(Arc::clone(&trace));
-    // Spans of the highest level are in every line, whatever the log level is.
-    let lines = tracing::error_span!("request", trace_id = trace.trace_id);
-    if !trace.is_exported {
-        return next(request).instrument(lines).await;
-    }
-    let method = request.method().to_string();
-    let route = request.extensions().get::<MatchedPath>().map_or("unmatched", MatchedPath::as_str).to_owned();
-    let begin = SystemTime::now();
-    let response = next(request).instrument(lines).await;
-    let (status, end) = (response.status().as_u16(), SystemTime::now());
-    // Without a receiver the export has ended, because the server stops.
-    let _ = app.tracer.spans.send(RequestSpan { trace, method, route, status, begin, end });
-    response
 }
 
 /// The baggage of a request: as many of its members as fit.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
 use axum::response::Response;
 use quorate::Proposed;
 use quorate_api::access::{Role, roles_for};
@@ -19,7 +18,7 @@ use crate::problem::{Failure, json};
 use crate::translate;
 
 /// Handles a transaction.
-pub(crate) async fn submit(State(app): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let Transaction { steps } = call.json()?;
     app.needs_level("a transaction needs", CONTEXT_LEVEL).await?;

@@ -1,6 +1,5 @@
 //! The console: `/ui/`, a page that shows the cluster and its machines. It has no secrets and needs no identity; it asks the HTTP interface with the rights of its user.
 
-use axum::extract::{Path, State};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use quorate_api::access::Access;
@@ -11,18 +10,18 @@ use crate::call::Call;
 use crate::problem::{Failure, json};
 
 /// `GET /ui`: a relative address on the page needs the slash.
-pub(crate) async fn redirect() -> Redirect {
-    Redirect::permanent("/ui/")
+pub(crate) async fn redirect(_: App, _: Call) -> Result<Response, Failure> {
+    Ok(Redirect::permanent("/ui/").into_response())
 }
 
 /// `GET /ui/`.
-pub(crate) async fn page() -> Response {
-    console_file("index.html")
+pub(crate) async fn page(_: App, _: Call) -> Result<Response, Failure> {
+    Ok(console_file("index.html"))
 }
 
 /// `GET /ui/{file}`: its scripts and its style.
-pub(crate) async fn part(Path(name): Path<String>) -> Response {
-    console_file(&name)
+pub(crate) async fn part(_: App, call: Call) -> Result<Response, Failure> {
+    Ok(console_file(&call.path("file")))
 }
 
 /// A file of the console.
@@ -56,7 +55,7 @@ fn file(media_type: &'static str, text: &'static str) -> Response {
 }
 
 /// `GET /v1/access`: what the caller may do.
-pub(crate) async fn access(State(_): State<App>, call: Call) -> Result<Response, Failure> {
+pub(crate) async fn access(_: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let access = match &call.caller {
         None => Access { name: None, roles: vec!["operator".to_owned()] },

@@ -4,8 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
-use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_api::access::Role;
@@ -19,17 +17,13 @@ use crate::access::is_valid;
 use crate::app::App;
 use crate::call::Call;
 use crate::caller::Caller;
-use crate::connection::{Connection, Held};
+use crate::connection::Held;
 use crate::feed::{End, Reader};
 use crate::problem::Failure;
 use crate::stream::Parts;
 
 /// Handles a reader.
-pub(crate) async fn watch(
-    State(app): State<App>,
-    Extension(connection): Extension<Arc<Connection>>,
-    call: Call,
-) -> Result<Response, Failure> {
+pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["machine", "id", "state", "from"])?;
     let text = |name| call.text(name).map(str::to_owned);
     let filter = EventFilter { machine: text("machine"), id: text("id"), state: text("state") };
@@ -40,9 +34,9 @@ pub(crate) async fn watch(
     })?;
     let reader = Reader::new(&app, filter, app.place(from).await?);
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
-    let (exchange, patience) = (Some(connection.begin()), app.timeouts.answer);
+    let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
     // This ends at the latest with the connection, which drops the receiver.
-    tokio::spawn(send(app, reader, call.caller.clone(), connection.hold(), sender));
+    tokio::spawn(send(app, reader, call.caller.clone(), call.connection.hold(), sender));
     Ok(Parts { parts, left: None, exchange, patience }.answer("text/event-stream"))
 }
 

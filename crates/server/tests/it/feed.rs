@@ -311,3 +311,19 @@ async fn an_event_that_a_hook_refuses_does_not_count_as_delivered() {
     assert_eq!(hooks["hooks"][0]["lag"], 1, "{hooks}");
     cluster.stop().await;
 }
+
+/// A line above the limit was accepted if its end arrived in the same piece as the byte that passed the limit.
+#[tokio::test]
+async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
+    let cluster = Cluster::one().await;
+    let line = |id: &str, bytes: usize| {
+        let line = json!({ "machine": "lifecycle", "id": id }).to_string();
+        " ".repeat(bytes - line.len()) + &line
+    };
+    let limit = quorate_server::ServerConfig::default().limits.body_bytes_max;
+    let text = [line("a", limit), line("b", limit + 1), line("c", 2 * limit), line("d", 50)].join("\n");
+    let told = answers(cluster.address(), batch_of(&text)).await;
+    let words: Vec<&Value> = told.iter().map(|told| told.get("code").unwrap_or(&told["outcome"])).collect();
+    assert_eq!(json!(words), json!(["created", "too_large", "too_large", "created"]));
+    cluster.stop().await;
+}

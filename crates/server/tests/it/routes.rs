@@ -110,3 +110,18 @@ async fn a_wrong_method_is_told_the_right_ones() {
     let told = tell(cluster.address(), get("/v1/cluster").method("HEAD")).await;
     assert_eq!((told.status, told.body.len()), (200, 0));
 }
+
+#[tokio::test]
+async fn head_has_the_length_of_get_and_no_body_and_a_last_part_is_not_empty() {
+    let cluster = Cluster::one().await;
+    let bytes = tell(cluster.address(), get("/")).await.body.len().to_string();
+    for ask in [get("/"), get("/").h2c()] {
+        let told = tell(cluster.address(), ask.method("HEAD")).await;
+        assert!(
+            told.status == 200 && told.body.is_empty() && told.headers["content-length"] == bytes,
+            "{told:?}"
+        );
+    }
+    assert_eq!(cluster.get("/v1/machines/").await.1["code"], "unknown_route");
+    cluster.stop().await;
+}

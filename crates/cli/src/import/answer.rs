@@ -1,17 +1,16 @@
-//! The requests for one row: the first row of an id creates the instance, then every row proposes. The request id is computed from the file, the
+//! The requests of an import: the first row of an id creates the instance, then every row proposes. The request id is computed from the file, the
 //! machine and the row. So a request can be repeated until it is answered, and is still applied once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::{BatchLine, LineOutcome};
+use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
 use quorate_api::meaning::Exit;
-use quorate_api::outcome::{Creation, Outcome, Rejection, RejectionCode};
 use quorate_api::problem::{Fate, ProblemCode};
 use quorate_api::proposal::Propose;
-use quorate_client::{Client, ClientError, Pipeline};
+use quorate_client::{Client, ClientError};
 
 use crate::failure::Failure;
 use crate::import::row::Row;
@@ -25,8 +24,6 @@ const CALL_TIME_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) client: Client,
-    /// Gathers the requests of all rows in flight.
-    pub(crate) pipeline: Pipeline,
     pub(crate) machine: String,
     pub(crate) id: u128,
     pub(crate) pulse: Pulse,
@@ -42,73 +39,58 @@ pub(crate) struct Pulse {
     patience: Duration,
 }
 
-/// The result of one row.
-#[derive(Debug)]
-pub(crate) struct Answered {
-    /// `None` if the id appeared in an earlier row.
-    pub(crate) creation: Option<CreatedId>,
-    pub(crate) decision: RowOutcome,
-    /// The log index of the row, if it has one.
-    pub(crate) index: Option<u64>,
-}
-
-/// The result of the creation of an instance.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum CreatedId {
-    /// Created by the entry with this index.
-    New(u64),
-    Existed,
-    Refused,
-}
-
-/// The outcome of the proposal of a row.
-#[derive(Debug)]
-pub(crate) enum RowOutcome {
-    Committed,
-    Ignored,
-    Rejected(RejectionCode, String),
-    /// An earlier import proposed the row, and the cluster no longer has the answer.
-    Forgotten,
-}
-
 impl Session {
-    /// Sends the requests of one row until the cluster has answered them. It may forget the replies up to the sequence `acknowledged`.
+    /// The line that creates the instance of a row. The cluster may forget the replies up to the sequence `acknowledged`.
+    pub(crate) fn creation(&self, row: &Row, acknowledged: u64) -> BatchLine {
+        self.line(row, 2 * row.number - 1, acknowledged)
+    }
+
+    /// The line with the proposal of a row. This takes the proposal out of the row.
+    pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> BatchLine {
+        let Propose { event, to, data, expect, force: _ } = std::mem::take(&mut row.propose);
+        BatchLine { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
+    }
+
+    /// Sends the lines of these rows until the cluster has answered all of them. An outcome is `None` if an earlier import sent the same line and the
+    /// cluster has forgotten the answer.
     pub(crate) async fn answer(
         &self,
-        row: &Row,
-        is_first: bool,
-        acknowledged: u64,
-    ) -> Result<Answered, Failure> {
-        let mut creation = None;
-        if is_first {
-            match self.create(row, acknowledged).await? {
-                None => creation = Some(CreatedId::Existed),
-                Some(Creation::Created(created)) => creation = Some(CreatedId::New(created.index)),
-                Some(Creation::Rejected(rejection)) if rejection.code == RejectionCode::Exists => {
-                    creation = Some(CreatedId::Existed);
-                }
-                Some(Creation::Rejected(rejection)) => {
-                    let index = rejection.index;
-                    let decision = rejected(rejection);
-                    return Ok(Answered { creation: Some(CreatedId::Refused), decision, index });
+        rows: &[Row],
+        mut lines: Vec<BatchLine>,
+    ) -> Result<Vec<Option<LineOutcome>>, Failure> {
+        let mut outcomes = vec![None; lines.len()];
+        let mut places: Vec<usize> = (0..lines.len()).collect();
+        loop {
+            let sent = &lines;
+            let answers = self.insist(|client| async move { client.propose_all(sent).await }).await?;
+            let answers =
+                answers.ok_or_else(|| Failure::new(Exit::Error, "a whole batch is never forgotten"))?;
+            if answers.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
+                self.pulse.beat();
+            }
+            let mut again = Vec::new();
+            for ((answer, line), place) in answers.into_iter().zip(lines).zip(places) {
+                match answer {
+                    BatchAnswer::Outcome(outcome) => outcomes[place] = Some(outcome),
+                    BatchAnswer::Problem(problem) => {
+                        if self.must_repeat(problem.into(), Some(rows[place].line))? {
+                            again.push((line, place));
+                        }
+                    }
                 }
             }
+            if again.is_empty() {
+                return Ok(outcomes);
+            }
+            (lines, places) = again.into_iter().unzip();
+            tokio::time::sleep(PAUSE).await;
         }
-        let (decision, index) = match self.propose(row, acknowledged).await? {
-            None => (RowOutcome::Forgotten, None),
-            Some(Outcome::Committed(committed)) => (RowOutcome::Committed, Some(committed.index)),
-            Some(Outcome::Ignored(ignored)) => (RowOutcome::Ignored, Some(ignored.index)),
-            Some(Outcome::Rejected(rejection)) => {
-                let index = rejection.index;
-                (rejected(rejection), index)
-            }
-        };
-        Ok(Answered { creation, decision, index })
     }
 
     /// The newest definition of the machine.
     pub(crate) async fn definition(&self) -> Result<MachineDefinition, Failure> {
-        let asked = self.insist(0, |client| async move { client.machine(&self.machine, None).await }).await?;
+        let asked = self.insist(|client| async move { client.machine(&self.machine, None).await }).await?;
+        self.pulse.beat();
         asked.ok_or_else(|| Failure::new(Exit::Error, "the definition of a machine is never forgotten"))
     }
 
@@ -120,38 +102,14 @@ impl Session {
 
     /// Opens the session. If it is open already, nothing changes.
     pub(crate) async fn open(&self) -> Result<(), Failure> {
-        let opened = self.insist(0, |client| async move { client.open_session(self.id).await }).await?;
+        let opened = self.insist(|client| async move { client.open_session(self.id).await }).await?;
+        self.pulse.beat();
         opened.map(|_| ()).ok_or_else(|| {
             let what = "the cluster no longer keeps its answers to an earlier import of this file, so it is unknown which rows were applied";
             Failure::new(Exit::Unknown, what).hint("see what is there, and import a file of the rows that are missing")
         })
     }
 
-    async fn create(&self, row: &Row, acknowledged: u64) -> Result<Option<Creation>, Failure> {
-        let line = &self.line(row, 2 * row.number - 1, acknowledged);
-        let call = |_: Client| async move { self.pipeline.submit(line.clone()).await };
-        Ok(self.insist(row.line, call).await?.map(|outcome| match outcome {
-            LineOutcome::Created(created) => Creation::Created(created),
-            LineOutcome::Rejected(rejection) => Creation::Rejected(rejection),
-            LineOutcome::Committed(_) | LineOutcome::Ignored(_) => {
-                unreachable!("this is no answer to a creation")
-            }
-        }))
-    }
-
-    async fn propose(&self, row: &Row, acknowledged: u64) -> Result<Option<Outcome>, Failure> {
-        let Propose { event, to, data, expect, force: _ } = row.propose.clone();
-        let line = &BatchLine { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) };
-        let call = |_: Client| async move { self.pipeline.submit(line.clone()).await };
-        Ok(self.insist(row.line, call).await?.map(|outcome| match outcome {
-            LineOutcome::Committed(committed) => Outcome::Committed(committed),
-            LineOutcome::Ignored(ignored) => Outcome::Ignored(ignored),
-            LineOutcome::Rejected(rejection) => Outcome::Rejected(rejection),
-            LineOutcome::Created(_) => unreachable!("this is no answer to a proposal"),
-        }))
-    }
-
-    /// The creation of the instance of a row.
     fn line(&self, row: &Row, sequence: u64, acknowledged: u64) -> BatchLine {
         let request = SessionRequest { session: self.id, sequence, acknowledged };
         let (machine, id, request) = (self.machine.clone(), row.id.clone(), Some(request.to_string()));
@@ -162,7 +120,7 @@ impl Session {
     ///
     /// # Errors
     /// If the cluster refuses the call, or if it has answered no row at all for as long as the patience lasts.
-    async fn insist<T, F>(&self, line: u64, call: impl Fn(Client) -> F) -> Result<Option<T>, Failure>
+    async fn insist<T, F>(&self, call: impl Fn(Client) -> F) -> Result<Option<T>, Failure>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -170,25 +128,31 @@ impl Session {
             // A call to a node that hangs must not last longer than the patience.
             let call_timeout = self.pulse.time_left().max(CALL_TIME_MIN);
             let error = match call(self.client.within(call_timeout)).await {
-                Ok(answer) => {
-                    self.pulse.beat();
-                    return Ok(Some(answer));
-                }
+                Ok(answer) => return Ok(Some(answer)),
                 Err(error) => error,
             };
-            match &error {
-                ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forgotten => {
-                    self.pulse.beat();
-                    return Ok(None);
-                }
-                ClientError::NotAccepted { .. } | ClientError::Unknown { .. } => self.pulse.miss(&error)?,
-                ClientError::Invalid(_) | ClientError::Refused { .. } | ClientError::Malformed { .. } => {
-                    let failure = Failure::from(error);
-                    let place = if line > 0 { format!("line {line}: ") } else { String::new() };
-                    return Err(Failure { what: format!("{place}{}", failure.what), ..failure });
-                }
+            if !self.must_repeat(error, None)? {
+                return Ok(None);
             }
             tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Whether a request must be sent again after this error. False if the cluster has forgotten its answer. `line` is its place in the file.
+    fn must_repeat(&self, error: ClientError, line: Option<u64>) -> Result<bool, Failure> {
+        match &error {
+            ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forgotten => {
+                self.pulse.beat();
+                Ok(false)
+            }
+            ClientError::NotAccepted { .. } | ClientError::Unknown { .. } => {
+                self.pulse.miss(&error).map(|()| true)
+            }
+            ClientError::Invalid(_) | ClientError::Refused { .. } | ClientError::Malformed { .. } => {
+                let failure = Failure::from(error);
+                let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
+                Err(Failure { what: format!("{place}{}", failure.what), ..failure })
+            }
         }
     }
 }
@@ -227,8 +191,4 @@ impl Pulse {
         let last = Duration::from_millis(self.last_answer_ms.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(last)
     }
-}
-
-fn rejected(rejection: Rejection) -> RowOutcome {
-    RowOutcome::Rejected(rejection.code, rejection.detail)
 }

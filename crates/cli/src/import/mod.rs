@@ -61,7 +61,6 @@ pub(crate) async fn import(
     let patience = common.timeout(PATIENCE)?;
     let client = watched_client(common, PATIENT, patience)?;
     let session = Arc::new(Session {
-        pipeline: client.pipeline(),
         client,
         machine: machine.clone(),
         id: found.session,

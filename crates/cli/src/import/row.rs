@@ -12,6 +12,8 @@ pub(crate) struct Row {
     pub(crate) line: u64,
     /// The id of the instance.
     pub(crate) id: String,
+    /// Whether the instance must still be created before the proposal. The second pass sets this.
+    pub(crate) creates: bool,
     /// The proposal.
     pub(crate) propose: Propose,
     /// The cells of the row in the file, for the file of rejected rows.
@@ -46,7 +48,12 @@ impl Parts {
         };
         quorate_machine::check_name(name).map_err(|why| format!("`{column}`: {why}"))?;
         let data = (!self.data.is_empty()).then_some(self.data);
-        if let Some(data) = &data {
+        // A byte takes at most six in JSON. So short texts always fit, and need not be written here.
+        let most = |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
+        let most = data.iter().flatten().map(most).sum::<Option<usize>>();
+        if let Some(data) = &data
+            && most.is_none_or(|bytes| bytes > quorate_machine::DATA_BYTES_MAX)
+        {
             let bytes = serde_json::to_string(data).map_err(|error| error.to_string())?.len();
             if bytes > quorate_machine::DATA_BYTES_MAX {
                 let bytes_max = quorate_machine::DATA_BYTES_MAX;

@@ -2,21 +2,23 @@
 //! read ahead.
 //!
 //! ```text
-//!  file ──▶ reading thread ──(bounded)──▶ Runner ─┬─ id a: row 1 in flight, rows 4, 9 wait
-//!                                                  ├─ id b: row 2 in flight
-//!                                                  └─ id c: ready, waits for a free place
+//!  file ──▶ Runner ─┬─ id a: row 1 in flight, rows 4, 9 wait   ─┬─▶ one batch
+//!                   ├─ id b: row 2 in flight                   ─┘
+//!                   └─ id c: row 3 is ready for the next batch
 //! ```
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_api::batch::LineOutcome;
 use quorate_api::meaning::Exit;
-use tokio::sync::mpsc;
-use tokio::task::{JoinError, JoinSet};
+use quorate_api::outcome::RejectionCode;
+use quorate_client::BATCH_LEN_MAX;
+use tokio::task::JoinSet;
 
 use crate::failure::Failure;
-use crate::import::answer::{Answered, CreatedId, RowOutcome, Session};
+use crate::import::answer::Session;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, RejectedRow};
@@ -25,8 +27,8 @@ use crate::import::row::Row;
 use crate::import::source::Source;
 use crate::import::window::Window;
 
-/// The maximum number of rows between the reading thread and the runner.
-const CHANNEL_ROWS_MAX: usize = 64;
+/// A batch takes no more rows when it has this size, in bytes (see `Row::weight`).
+const BATCH_BYTES_MAX: usize = 2 << 20;
 /// The interval between two updates of the progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
@@ -40,12 +42,15 @@ pub(crate) struct Runner<'a> {
     rejected: &'a mut RejectedFile,
     window: Window<RejectedRow>,
     known: KnownIds,
-    /// The waiting rows of each id. An id is in this map as long as it has a row that waits or is in flight.
-    lanes: HashMap<String, VecDeque<(Row, bool)>>,
-    /// Ids with a waiting row and none in flight.
-    ready: VecDeque<String>,
-    running: JoinSet<(Row, Result<Answered, Failure>)>,
+    /// The ids with a row that is ready or in flight, and their later rows. Invariant: at most `inflight_max`.
+    lanes: HashMap<String, VecDeque<Row>>,
+    /// The rows for the next batch: at most one of each id.
+    ready: VecDeque<Row>,
+    running: JoinSet<Result<AnsweredBatch, Failure>>,
 }
+
+/// Rows, and for each the outcome of its request; see [`Session::answer`].
+type AnsweredBatch = (Vec<Row>, Vec<Option<LineOutcome>>);
 
 impl<'a> Runner<'a> {
     pub(crate) fn new(
@@ -74,23 +79,27 @@ impl<'a> Runner<'a> {
     /// # Errors
     /// The failure of the first row without an answer. Rows in flight are dropped; the next import repeats them.
     pub(crate) async fn run(&mut self, source: &Source, progress: &mut Progress) -> Result<(), Failure> {
-        let mut rows = read(source.clone());
-        let mut more = true;
+        let mut rows = source.rows()?;
         let mut tick = tokio::time::interval(PROGRESS_EVERY);
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
-        while more || !self.running.is_empty() {
+        loop {
+            while !self.window.is_full()
+                && self.lanes.len() < self.inflight_max
+                && let Some(row) = rows.next_row()?
+            {
+                self.admit(row);
+            }
+            self.start();
             tokio::select! {
-                row = rows.recv(), if more && !self.window.is_full() => match row {
-                    Some(row) => self.admit(row?),
-                    None => more = false,
-                },
-                Some(done) = self.running.join_next(), if !self.running.is_empty() => self.settle(done)?,
+                done = self.running.join_next() => {
+                    let Some(done) = done else { return Ok(()) };
+                    let (rows, outcomes) = done.map_err(|error| Failure::new(Exit::Error, format!("a bug: {error}")))??;
+                    rows.into_iter().zip(outcomes).try_for_each(|(row, outcome)| self.settle(row, outcome))?;
+                }
                 _ = tick.tick() => progress.answered(self.counts.rows(), self.session.pulse.stalled()),
                 _ = &mut interrupted => return Err(Failure::new(Exit::Error, "interrupted")),
             }
-            self.start();
         }
-        Ok(())
     }
 
     /// All rows up to this number are answered.
@@ -99,98 +108,87 @@ impl<'a> Runner<'a> {
     }
 
     /// A row was read.
-    fn admit(&mut self, row: Row) {
+    fn admit(&mut self, mut row: Row) {
         self.window.admit(row.weight());
-        let is_first = self.known.insert(&row.id);
+        row.creates = self.known.insert(&row.id);
         match self.lanes.get_mut(&row.id) {
-            Some(lane) => lane.push_back((row, is_first)),
+            Some(lane) => lane.push_back(row),
             None => {
-                self.ready.push_back(row.id.clone());
-                self.lanes.insert(row.id.clone(), VecDeque::from([(row, is_first)]));
+                self.lanes.insert(row.id.clone(), VecDeque::new());
+                self.ready.push_back(row);
             }
         }
     }
 
-    /// Sends rows of ready ids while there is a free place.
+    /// Sends the ready rows in batches.
     fn start(&mut self) {
-        while self.running.len() < self.inflight_max
-            && let Some(id) = self.ready.pop_front()
-        {
-            let Some((row, is_first)) = self.lanes.get_mut(&id).and_then(VecDeque::pop_front) else {
-                continue;
-            };
-            let session = self.session.clone();
-            let acknowledged = self.window.acknowledged();
-            self.running.spawn(async move {
-                let answered = session.answer(&row, is_first, acknowledged).await;
-                (row, answered)
-            });
+        // There are at least two batches, so that the cluster works on one while this program prepares the other. A batch waits for a free place
+        // and grows meanwhile: few large batches cost less than many small ones.
+        let len_max = self.inflight_max.div_ceil(2).min(BATCH_LEN_MAX);
+        let acknowledged = self.window.acknowledged();
+        while !self.ready.is_empty() && self.running.len() < self.inflight_max.div_ceil(len_max) {
+            let (mut rows, mut lines, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while rows.len() < len_max
+                && bytes < BATCH_BYTES_MAX
+                && let Some(mut row) = self.ready.pop_front()
+            {
+                bytes += row.weight();
+                lines.push(match row.creates {
+                    true => self.session.creation(&row, acknowledged),
+                    false => self.session.proposal(&mut row, acknowledged),
+                });
+                rows.push(row);
+            }
+            let session = Arc::clone(&self.session);
+            self.running
+                .spawn(async move { session.answer(&rows, lines).await.map(|outcomes| (rows, outcomes)) });
         }
     }
 
-    /// A row was answered: the next row of its id may start.
-    fn settle(&mut self, done: Result<(Row, Result<Answered, Failure>), JoinError>) -> Result<(), Failure> {
-        let (row, answered) = done.map_err(|error| Failure::new(Exit::Error, format!("a bug: {error}")))?;
-        let answered = answered?;
-        if answered.index.is_some_and(|index| index <= self.begun_at) {
-            self.counts.answered_before += 1;
+    /// The request of a row was answered: the next request of its id is ready.
+    fn settle(&mut self, mut row: Row, outcome: Option<LineOutcome>) -> Result<(), Failure> {
+        let lane = self.lanes.get_mut(&row.id).expect("each row in flight has a lane");
+        let is_refused =
+            matches!(&outcome, Some(LineOutcome::Rejected(why)) if why.code != RejectionCode::Exists);
+        if std::mem::take(&mut row.creates) && !is_refused {
+            // If an earlier import of the same file created the instance, the cluster repeats its answer.
+            match outcome {
+                Some(LineOutcome::Created(created)) if created.index > self.begun_at => {
+                    self.counts.created += 1
+                }
+                Some(_) | None => self.counts.existed += 1,
+            }
+            self.ready.push_back(row);
+            return Ok(());
         }
-        let Row { number, line, id, cells, .. } = row;
-        if self.lanes.get(&id).is_some_and(|lane| !lane.is_empty()) {
-            self.ready.push_back(id);
-        } else {
-            self.lanes.remove(&id);
+        match lane.pop_front() {
+            Some(next) => self.ready.push_back(next),
+            None => drop(self.lanes.remove(&row.id)),
         }
-        let is_forgotten = matches!(answered.decision, RowOutcome::Forgotten);
-        let reason = answered.count(self.counts, self.begun_at);
-        let told = reason.is_some() || is_forgotten;
-        let told = told.then_some(RejectedRow { number, line, cells, reason });
+        let (Row { number, line, cells, .. }, is_forgotten) = (row, outcome.is_none());
+        let reason = self.count(outcome)?;
+        let told = (reason.is_some() || is_forgotten).then_some(RejectedRow { number, line, cells, reason });
         self.window.answer(number, told).iter().try_for_each(|row| self.rejected.write(row))
     }
-}
 
-impl Answered {
-    /// Counts the row. Returns the reason if it was rejected.
-    fn count(self, counts: &mut Counts, begun_at: u64) -> Option<(&'static str, String)> {
-        match self.creation {
-            Some(CreatedId::New(index)) if index > begun_at => counts.created += 1,
-            // An earlier import of the same file created the instance, and the cluster repeats its answer.
-            Some(CreatedId::New(_) | CreatedId::Existed) => counts.existed += 1,
-            Some(CreatedId::Refused) | None => {}
-        }
-        match self.decision {
-            RowOutcome::Committed => counts.committed += 1,
-            RowOutcome::Ignored => counts.ignored += 1,
-            RowOutcome::Forgotten => counts.answered_earlier += 1,
-            RowOutcome::Rejected(code, detail) => {
-                counts.rejected += 1;
-                *counts.rejected_by_code.entry(code.as_str().to_owned()).or_default() += 1;
-                return Some((code.as_str(), detail));
+    /// Counts a row. Returns the reason if it was rejected.
+    fn count(&mut self, outcome: Option<LineOutcome>) -> Result<Option<(&'static str, String)>, Failure> {
+        let counts = &mut *self.counts;
+        let (count, index, reason) = match outcome {
+            None => (&mut counts.answered_earlier, None, None),
+            Some(LineOutcome::Committed(committed)) => (&mut counts.committed, Some(committed.index), None),
+            Some(LineOutcome::Ignored(ignored)) => (&mut counts.ignored, Some(ignored.index), None),
+            Some(LineOutcome::Rejected(rejection)) => {
+                let code = rejection.code.as_str();
+                *counts.rejected_by_code.entry(code.to_owned()).or_default() += 1;
+                (&mut counts.rejected, rejection.index, Some((code, rejection.detail)))
             }
-        }
-        None
-    }
-}
-
-/// Reads the rows on a separate thread.
-fn read(source: Source) -> mpsc::Receiver<Result<Row, Failure>> {
-    let (sender, receiver) = mpsc::channel(CHANNEL_ROWS_MAX);
-    tokio::task::spawn_blocking(move || {
-        let mut rows = match source.rows() {
-            Ok(rows) => rows,
-            Err(failure) => return drop(sender.blocking_send(Err(failure))),
+            Some(LineOutcome::Created(_)) => {
+                return Err(Failure::new(Exit::Error, "the cluster answered a proposal with a creation"));
+            }
         };
-        loop {
-            let sent = match rows.next_row() {
-                Ok(Some(row)) => sender.blocking_send(Ok(row)),
-                Ok(None) => return,
-                Err(failure) => return drop(sender.blocking_send(Err(failure))),
-            };
-            // The import has stopped.
-            if sent.is_err() {
-                return;
-            }
-        }
-    });
-    receiver
+        *count += 1;
+        counts.answered_before += u64::from(index.is_some_and(|index| index <= self.begun_at));
+        Ok(reason)
+    }
 }

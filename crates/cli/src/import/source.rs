@@ -17,6 +17,8 @@ use crate::import::row::{Parts, Row};
 
 /// The maximum size of a row, in bytes. After an unclosed quote, the rest of the file would be one cell.
 pub(crate) const ROW_BYTES_MAX: u64 = 1024 * 1024;
+/// The first size of the buffer for a row, in bytes.
+const ROW_BYTES_ORDINARY: usize = 256;
 /// The size of a read from the file, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 
@@ -129,7 +131,7 @@ impl Rows {
         let (id, propose) = parts.check().map_err(|why| wrong(&self.path, line, &why))?;
         let number = self.next_number;
         self.next_number += 1;
-        Ok(Some(Row { number, line, id, propose, cells }))
+        Ok(Some(Row { number, line, id, creates: false, propose, cells }))
     }
 
     /// The number of bytes read so far.
@@ -218,7 +220,7 @@ fn cells(
     csv: &mut csv::Reader<Metered>,
     columns: &[String],
 ) -> Result<Option<(u64, Vec<String>)>, Failure> {
-    let mut record = csv::ByteRecord::new();
+    let mut record = csv::ByteRecord::with_capacity(ROW_BYTES_ORDINARY, columns.len());
     loop {
         let before = csv.position().line();
         let more = csv.read_byte_record(&mut record).map_err(|error| read_failure(path, before, error))?;

@@ -150,6 +150,8 @@ mod tests {
             assert_eq!(callers.remove(*number).map(|caller| caller.request), Some(*number));
             assert!(callers.remove(*number).is_none() && callers.slots.len() <= 2 * callers.len());
         }
+        callers.send_at(1, 5);
+        assert_eq!([4, 5, 5].map(|tick| callers.next_to_send(tick)), [None, Some(1), None]);
         assert_eq!((callers.expired(8), callers.expired(9)), (vec![], vec![1]));
     }
 }

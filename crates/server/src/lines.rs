@@ -64,10 +64,11 @@ struct Lanes {
 struct Lane {
     /// `None` while [`Answers`] waits for this line.
     first: Option<Sent>,
-    /// The other lines, with the time of their arrival.
-    later: VecDeque<(Command, WriteHeaders, Instant)>,
+    later: VecDeque<CheckedLine>,
 }
 
+/// A valid line, and the time of its arrival.
+type CheckedLine = (Command, WriteHeaders, Instant);
 type Sent = Result<Pending<Reply>, ProposeError>;
 
 /// Begins to take the lines of a request.
@@ -99,16 +100,7 @@ impl Intake {
         &mut self,
         lines: impl IntoIterator<Item = (Result<BatchLine, Failure>, Held)>,
     ) -> bool {
-        if self.checked.elapsed() > CHECK_INTERVAL {
-            self.checked = Instant::now();
-            if !access::is_valid(&self.lanes.app, self.caller.as_deref()).await {
-                let what = "the token was revoked, or has other roles now";
-                let failure = Failure::new(ProblemCode::Unauthenticated, what, "connect again");
-                let last = Slot::Answered(Box::new(BatchAnswer::Problem(failure.into_problem())));
-                let _ = self.slots.send(last).await;
-                return false;
-            }
-        }
+        let arrived = Instant::now();
         // All lines are checked before the first is sent, so that they reach the node together and share a write.
         let check = |(line, held): (Result<BatchLine, Failure>, Held)| {
             let lane = |line: &BatchLine| self.hasher.hash_one((&line.machine, &line.id));
@@ -118,11 +110,21 @@ impl Intake {
         for (lane, command, held) in checked {
             let Ok(place) = self.slots.reserve().await else { return false };
             let refused = |answer| Slot::Answered(Box::new(answer));
+            // The client decides how long a line waits for its place, so the token is checked after the wait.
+            if self.checked.elapsed() > CHECK_INTERVAL {
+                self.checked = Instant::now();
+                if !access::is_valid(&self.lanes.app, self.caller.as_deref()).await {
+                    let what = "the token was revoked, or has other roles now";
+                    let failure = Failure::new(ProblemCode::Unauthenticated, what, "connect again");
+                    place.send(refused(BatchAnswer::Problem(failure.into_problem())));
+                    return false;
+                }
+            }
             place.send(match command {
                 Err(failure) => refused(BatchAnswer::Problem(failure.into_problem())),
                 Ok(Err(rejection)) => refused(BatchAnswer::Outcome(LineOutcome::Rejected(rejection))),
                 Ok(Ok((command, headers))) => {
-                    self.lanes.add(lane, command, headers);
+                    self.lanes.add(lane, (command, headers, arrived));
                     Slot::Open(lane, held)
                 }
             });
@@ -157,11 +159,11 @@ impl Intake {
 
 impl Lanes {
     /// Sends a line to the node, unless its lane has an open line.
-    fn add(&self, lane: u64, command: Command, headers: WriteHeaders) {
+    fn add(&self, lane: u64, line: CheckedLine) {
         match self.open().entry(lane) {
-            Entry::Occupied(lane) => lane.into_mut().later.push_back((command, headers, Instant::now())),
+            Entry::Occupied(lane) => lane.into_mut().later.push_back(line),
             Entry::Vacant(lane) => {
-                let first = Some(self.app.begin(headers, command, false, self.timeout));
+                let first = Some(self.send(line));
                 lane.insert(Lane { first, later: VecDeque::new() });
             }
         }
@@ -172,13 +174,15 @@ impl Lanes {
         let mut open = self.open();
         let Entry::Occupied(mut lane) = open.entry(lane) else { unreachable!("each open line has a lane") };
         match lane.get_mut().later.pop_front() {
-            Some((command, mut headers, arrived)) => {
-                // The cluster may have forgotten the key of the line while the line waited here.
-                headers.age = headers.age.saturating_add(arrived.elapsed());
-                lane.get_mut().first = Some(self.app.begin(headers, command, false, self.timeout));
-            }
+            Some(line) => lane.get_mut().first = Some(self.send(line)),
             None => drop(lane.remove()),
         }
+    }
+
+    fn send(&self, (command, mut headers, arrived): CheckedLine) -> Sent {
+        // The cluster may have forgotten the key of the line while the line waited here.
+        headers.age = headers.age.saturating_add(arrived.elapsed());
+        self.app.begin(headers, command, false, self.timeout)
     }
 
     fn open(&self) -> MutexGuard<'_, HashMap<u64, Lane>> {

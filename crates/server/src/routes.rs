@@ -551,6 +551,9 @@ pub(crate) mod tests {
         let names = others.into_iter().chain(Role::ALL.map(Role::name));
         let grants: Vec<Grant> = names.map(|grant| grant.parse().unwrap()).collect();
         let guarded = Guarded::start(&grants, 3).await;
+        for (method, path) in [("GET", "/v1/unknown"), ("PUT", "/livez")] {
+            assert_eq!(guarded.ask(method, path, &[], "").await.0, 401, "{method} {path}");
+        }
         for route in ROUTES {
             let name = format!("{} {}", route.method, route.path);
             let needed = needed(&name);

@@ -192,3 +192,41 @@ impl Pulse {
         self.started.elapsed().saturating_sub(last)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use hyper::service::service_fn;
+    use hyper_util::rt::TokioIo;
+    use quorate_client::{ClientConfig, Endpoint};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_failed_lines_are_sent_again_and_each_outcome_belongs_to_its_row() {
+        let rejected = r#"{"outcome":"rejected","code":"final","detail":"no","revision":7,"version":1}"#;
+        let first = r#"{"code":"forgotten"}
+            {"code":"overloaded","fate":"not_accepted"}"#;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
+        tokio::spawn(async move {
+            let requests = AtomicU64::new(0);
+            let service = service_fn(|_| {
+                let body = if requests.fetch_add(1, Ordering::Relaxed) == 0 { first } else { rejected };
+                std::future::ready(hyper::Response::builder().body(body.to_owned()))
+            });
+            while let Ok((stream, _)) = listener.accept().await {
+                let _ = hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), &service)
+                    .await;
+            }
+        });
+        let client = Client::new(ClientConfig::new(vec![endpoint])).unwrap();
+        let session =
+            Session { client, machine: "m".to_owned(), id: 1, pulse: Pulse::new(Duration::from_secs(180)) };
+        let (id, propose) = ("a".to_owned(), Propose::default());
+        let row = Row { number: 1, line: 1, id, creates: true, propose, cells: Vec::new() };
+        let lines = vec![session.creation(&row, 0); 2];
+        let outcomes = session.answer(&[row.clone(), row], lines).await.unwrap();
+        assert_eq!(outcomes, [None, Some(serde_json::from_str(rejected).unwrap())]);
+    }
+}

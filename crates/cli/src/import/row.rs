@@ -72,3 +72,19 @@ impl Row {
         2 * cells + self.id.len() + 256
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Parts;
+
+    #[test]
+    fn the_size_of_the_data_is_that_of_its_json() {
+        let fits = |text: &str| {
+            let data = [("k".to_owned(), text.repeat(quorate_machine::DATA_BYTES_MAX / 6).into())]
+                .into_iter()
+                .collect();
+            Parts { id: "a".to_owned(), event: "go".to_owned(), to: String::new(), data }.check().is_ok()
+        };
+        assert!(fits("x") && !fits("\u{1}"));
+    }
+}

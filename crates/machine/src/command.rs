@@ -5,21 +5,24 @@ use quorate_api::proposal::{Expect, Propose};
 use quorate_replica::state_machine::{Codec, DecodeError};
 
 use crate::any_object::AnyObject;
-use crate::definition::{BUILT_IN, CONTEXT_LEVEL};
+use crate::check_error::{CheckError, at_most};
+use crate::definition::BUILT_IN;
 use crate::expression::EXPRESSION_BYTES_MAX;
-use crate::feed::FEED_LEVEL;
 use crate::hash::Hash;
 use crate::hooks::HookChange;
+use crate::levels::{CONTEXT_LEVEL, FEED_LEVEL};
 use crate::names::{ID_BYTES_MAX, check_id, check_name};
-use crate::principals::{self, AccessChange};
-use crate::signed::{PublicKey, SignedProposal};
-use crate::transaction::TRANSACTION_STEPS_MAX;
+use crate::principals::{self, AccessChange, PublicKey};
+use crate::signed::SignedProposal;
 use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_bytes};
 
 /// The maximum size of the data of a proposal, in bytes.
 pub const DATA_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of a definition in canonical form, in bytes.
 pub const DEFINITION_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum number of steps.
+pub const TRANSACTION_STEPS_MAX: usize = 128;
+
 /// A cursor has a time and an id.
 const CURSOR_BYTES_MAX: usize = ID_BYTES_MAX + 32;
 
@@ -128,27 +131,6 @@ pub enum Wish {
     State(String),
     /// A target state that the instance gets whatever its definition says. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Force(String),
-}
-
-/// The fault of an invalid command.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CheckError {
-    /// A name, an id or the data is invalid (HTTP 400).
-    #[error("{detail}")]
-    Malformed {
-        /// The fault, as a message.
-        detail: String,
-    },
-    /// The command is too large (HTTP 413).
-    #[error("{what} has {bytes} bytes, the limit is {bytes_max}")]
-    TooLarge {
-        /// The part of the command.
-        what: &'static str,
-        /// The size of this part.
-        bytes: usize,
-        /// The limit.
-        bytes_max: usize,
-    },
 }
 
 impl Command {
@@ -304,10 +286,6 @@ fn check_machine(machine: &str) -> Result<(), CheckError> {
 fn check_place(machine: &str, id: &str) -> Result<(), CheckError> {
     check_machine(machine)?;
     check_id(id).map_err(|detail| CheckError::Malformed { detail: format!("id: {detail}") })
-}
-
-pub(crate) fn at_most(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), CheckError> {
-    if bytes > bytes_max { Err(CheckError::TooLarge { what, bytes, bytes_max }) } else { Ok(()) }
 }
 
 impl Codec for Command {

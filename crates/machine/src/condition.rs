@@ -6,8 +6,8 @@ use crate::data::{Data, Type};
 use crate::definition::Definition;
 use crate::expression::{Expression, Meter, Scope};
 use crate::instance::Instance;
+use crate::machine::Machine;
 use crate::parse_expression::Names;
-use crate::registry::Machine;
 
 /// The text of a condition, with its form for each version that was met.
 pub(crate) struct Condition<'a> {

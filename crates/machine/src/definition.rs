@@ -9,13 +9,13 @@ use std::sync::Arc;
 use crate::canonical::{canonical, hash_of};
 use crate::data::Data;
 use crate::diagnostic::Report;
-use crate::draft::{Draft, DraftReaction, DraftTransition, Limit, Reactions, TimeLimit};
+use crate::draft::{Draft, DraftReaction, DraftTransition, Limit, Migration, Reactions, TimeLimit};
 use crate::expression::Expression;
 use crate::fields::Field;
 use crate::format::Format;
 use crate::hash::Hash;
 use crate::json;
-use crate::migration::Migration;
+use crate::levels::CONTEXT_LEVEL;
 use crate::validate;
 
 /// The name of the built-in machine.
@@ -46,9 +46,6 @@ pub(crate) struct Transition {
     /// Whether the timeout starts again if the target is the present state.
     pub(crate) reenter: bool,
 }
-
-/// The feature level from which on a cluster understands contexts, guards and timeouts.
-pub const CONTEXT_LEVEL: u16 = 3;
 
 /// The text is not a definition in canonical form.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

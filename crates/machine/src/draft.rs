@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::expression::Expression;
 use crate::fields::{self, Field};
-use crate::migration::Migration;
 use crate::value::{Item, Value, member};
 
 /// The events of a state with their effects.
@@ -89,6 +88,37 @@ pub(crate) enum TimeLimit {
     Fixed(u64),
     /// An expression gives the milliseconds.
     Computed(Arc<Expression>),
+}
+
+/// How the instances of an older version become instances of this one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Migration {
+    /// The older version.
+    pub(crate) from: u64,
+    /// The new names of states, by their old names. Other states keep their name.
+    pub(crate) states: BTreeMap<String, String>,
+    /// Declared fields of the older version, which this version does not have.
+    pub(crate) context: Vec<Field>,
+    /// All fields that the expressions can read: those of `context`, and those of this version.
+    pub(crate) readable: Vec<Field>,
+    /// The new values of fields, by the number of the field.
+    pub(crate) assign: Vec<(usize, Arc<Expression>)>,
+}
+
+impl Migration {
+    pub(crate) fn to_value<'a>(&self, name: &impl Fn(usize) -> &'a str) -> Value {
+        let from = i64::try_from(self.from).expect("versions come from 64-bit signed integers");
+        let mut members = vec![member("from", Value::Int(from))];
+        if !self.states.is_empty() {
+            let state = |(old, new): (&String, &String)| member(old, Value::string(new));
+            members.push(member("states", Value::Object(self.states.iter().map(state).collect())));
+        }
+        if !self.context.is_empty() {
+            members.push(member("context", fields::to_value(&self.context)));
+        }
+        members.extend(assignments(&self.assign, name));
+        Value::Object(members)
+    }
 }
 
 impl DraftState {

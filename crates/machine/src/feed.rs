@@ -10,14 +10,9 @@ use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::{Context, DecodeError};
 
 use crate::definition::Definition;
-use crate::instance::{Cause, Instance, Move, Stamp};
-use crate::query::{QueryError, record};
-use crate::registry::Registry;
-use crate::snapshot::{put_stamp, take_stamp};
+use crate::instance::{Cause, Instance, Move, Stamp, put_stamp, record, take_stamp};
+use crate::levels::FEED_LEVEL;
 use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
-
-/// The feature level from which on a cluster has a feed.
-pub const FEED_LEVEL: u16 = 4;
 
 /// One event. A copy is cheap.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -70,15 +65,15 @@ pub struct FeedPage {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Feed {
     /// The events, oldest first. A snapshot shares the chunks, and an event that comes later copies at most the last one. Invariant: no chunk is empty.
-    chunks: VecDeque<Arc<Vec<FeedEvent>>>,
+    pub(crate) chunks: VecDeque<Arc<Vec<FeedEvent>>>,
     /// The number of events at the start of the first chunk that are gone.
-    skipped: usize,
+    pub(crate) skipped: usize,
     /// The memory of the events, in bytes: an estimate.
     bytes: usize,
     /// The place of the newest event that is gone. `None` as long as the cluster has no feed.
-    gone: Option<Place>,
+    pub(crate) gone: Option<Place>,
     /// The time at which the feed began. It tells this cluster from one with the same name that was deleted.
-    birth_ms: u64,
+    pub(crate) birth_ms: u64,
 }
 
 impl Feed {
@@ -91,7 +86,7 @@ impl Feed {
     }
 
     /// The place of the newest event.
-    fn end(&self) -> Option<Place> {
+    pub(crate) fn end(&self) -> Option<Place> {
         self.chunks.back().and_then(|chunk| chunk.last()).map(FeedEvent::place).or(self.gone)
     }
 
@@ -196,7 +191,7 @@ impl Feed {
     }
 
     /// The events after this place.
-    fn after(&self, place: Place) -> impl Iterator<Item = &FeedEvent> {
+    pub(crate) fn after(&self, place: Place) -> impl Iterator<Item = &FeedEvent> {
         let first =
             self.chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
         let events = self.chunks.range(first..).flat_map(|chunk| chunk.iter());
@@ -333,66 +328,9 @@ impl Names {
     }
 }
 
-impl Registry {
-    /// The time at which the feed began, in milliseconds since 1970. `None`: there is no feed yet.
-    pub fn feed_birth_ms(&self) -> Option<u64> {
-        self.feed.gone.map(|_| self.feed.birth_ms)
-    }
-
-    /// A reader can go on from this place or a later one: the place of the newest event that is no longer kept.
-    pub fn feed_start(&self) -> Option<Place> {
-        self.feed.gone
-    }
-
-    /// The number of events after this place.
-    pub fn feed_len_after(&self, place: Place) -> u64 {
-        let chunks = &self.feed.chunks;
-        let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
-        let later = chunks.range(first..).map(|chunk| chunk.len()).sum::<usize>();
-        let before = chunks.get(first).map_or(0, |chunk| {
-            let gone = if first == 0 { self.feed.skipped } else { 0 };
-            gone.max(chunk.partition_point(|event| event.place() <= place))
-        });
-        (later - before) as u64
-    }
-
-    /// The place of the newest event. `None` if the feature level of the cluster is lower than [`FEED_LEVEL`].
-    pub fn feed_end(&self) -> Option<Place> {
-        self.feed.end()
-    }
-
-    /// At most `limit` events after this place that the reader wants. It looks at a limited number of events, because `apply` waits while a read runs.
-    ///
-    /// # Errors
-    /// If the next event is gone.
-    pub fn feed_after(
-        &self,
-        place: Place,
-        filter: &EventFilter,
-        limit: usize,
-    ) -> Result<FeedPage, QueryError> {
-        if self.feed.gone.is_none_or(|gone| place < gone) {
-            return Err(QueryError::Gone);
-        }
-        let (mut events, mut through) = (Vec::new(), place);
-        for event in self.feed.after(place).take(FEED_SCAN_MAX) {
-            if events.len() == limit {
-                break;
-            }
-            through = event.place();
-            if event.fits(filter) {
-                events.push(event.clone());
-            }
-        }
-        Ok(FeedPage { events, through })
-    }
-}
-
 /// The number of events in a chunk. To copy one takes some microseconds.
 const CHUNK_LEN_MAX: usize = 256;
 /// One record of a snapshot has events until it is as large as this, in bytes.
 const PART_BYTES: usize = 64 << 10;
-/// The number of events that one call of [`Registry::feed_after`] looks at.
-const FEED_SCAN_MAX: usize = 20_000;
 /// The memory of an event without its texts.
 const EVENT_BYTES: usize = 200;

@@ -5,8 +5,8 @@ use serde_json::Map;
 use crate::data::{Data, Type};
 use crate::diagnostic::Report;
 use crate::keys::{FIELD_KEYS, check_keys};
+use crate::members::{find, object, string, wrong_kind};
 use crate::suggest::did_you_mean;
-use crate::validate::{find, object, string, wrong_kind};
 use crate::value::{Member, Value, member};
 use crate::wording::join;
 

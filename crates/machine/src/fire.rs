@@ -12,9 +12,9 @@ use crate::definition::{Definition, Reaction, StateId, Transition};
 use crate::draft::TimeLimit;
 use crate::expression::{Meter, Scope};
 use crate::fields::{FieldFault, Misfit, check_size, read_values};
-use crate::instance::Instance;
+use crate::instance::{Deadline, Instance, Step};
+use crate::machine::Machine;
 use crate::reason::{Reason, ValueOf};
-use crate::registry::Machine;
 use crate::suggest::did_you_mean;
 use crate::transitions::TIMEOUT_MS_MAX;
 
@@ -84,25 +84,6 @@ pub enum Decision {
         /// The reason.
         reason: Reason,
     },
-}
-
-/// The result of a transition.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Step {
-    /// The state after.
-    pub to: StateId,
-    /// The context after; `None` if it stays.
-    pub(crate) context: Option<Vec<Data>>,
-    pub(crate) deadline: Deadline,
-}
-
-/// The time at which an instance must leave its state.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Deadline {
-    /// As before: the instance has not entered a state.
-    Stays,
-    /// At this time, or never.
-    New(Option<u64>),
 }
 
 /// Decides about a proposal. `data`: the JSON object of the caller.

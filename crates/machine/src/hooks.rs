@@ -7,9 +7,9 @@ use std::sync::Arc;
 use quorate_api::feed::{EventFilter, Place};
 use quorate_replica::state_machine::DecodeError;
 
-use crate::command::{CheckError, at_most};
+use crate::check_error::{CheckError, at_most};
 use crate::names::{check_id, check_name};
-use crate::reply::TableOutcome;
+use crate::table_outcome::TableOutcome;
 use crate::wire::{Fields, Writer, fail};
 
 /// A receiver of events.

@@ -3,17 +3,18 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::outcome::RejectionCode;
-use quorate_replica::state_machine::Context;
+use quorate_replica::state_machine::{Context, DecodeError};
 
 use crate::command::Wish;
 use crate::data::Data;
 use crate::definition::StateId;
 use crate::fields;
-use crate::fire::{Deadline, Step};
 use crate::limits::Limits;
 use crate::request_text::text_of;
-use crate::signed::Signed;
+use crate::signed::{Signed, SignedProposal};
+use crate::wire::{exactly, fail, put_bytes, put_varint, take_bytes, take_text, take_varint};
 
 /// One instance. It stores states and events as numbers of its definition, which saves memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,6 +38,25 @@ pub(crate) struct Instance {
     pub(crate) refusals_forgotten: u64,
     /// The size of all texts in the history, in bytes. Invariant: the sum over `moves` and `refusals`.
     pub(crate) bytes: usize,
+}
+
+/// The result of a transition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Step {
+    /// The state after.
+    pub to: StateId,
+    /// The context after; `None` if it stays.
+    pub(crate) context: Option<Vec<Data>>,
+    pub(crate) deadline: Deadline,
+}
+
+/// The time at which an instance must leave its state.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Deadline {
+    /// As before: the instance has not entered a state.
+    Stays,
+    /// At this time, or never.
+    New(Option<u64>),
 }
 
 /// The cause of a transition.
@@ -118,6 +138,60 @@ impl Stamp {
             length(&extra.actor) + length(&extra.request_id) + length(&extra.data) + signed
         })
     }
+}
+
+pub(crate) fn put_stamp(out: &mut Vec<u8>, stamp: &Stamp) {
+    put_varint(out, stamp.time_ms);
+    put_varint(out, stamp.index);
+    put_varint(out, stamp.term);
+    let parts = stamp.extra.as_deref().map(|extra| [&extra.actor, &extra.request_id, &extra.data]);
+    let parts = parts.unwrap_or([&None, &None, &None]);
+    let present = parts.iter().enumerate().map(|(bit, part)| u8::from(part.is_some()) << bit);
+    let signed = stamp.extra.as_deref().and_then(|extra| extra.signed.as_deref());
+    out.push(present.sum::<u8>() | if signed.is_some() { SIGNED } else { 0 });
+    for part in parts.into_iter().flatten() {
+        put_bytes(out, part.as_bytes());
+    }
+    if let Some(Signed { proposal, public_key }) = signed {
+        put_bytes(out, proposal.text.as_bytes());
+        put_bytes(out, &proposal.signature);
+        put_bytes(out, public_key);
+    }
+}
+
+pub(crate) fn take_stamp(rest: &mut &[u8]) -> Result<Stamp, DecodeError> {
+    let (time_ms, index, term) = (take_varint(rest)?, take_varint(rest)?, take_varint(rest)?);
+    let Some((present, after)) = rest.split_first() else { return Err(fail("a record ends early")) };
+    *rest = after;
+    if *present > 0b111 | SIGNED {
+        return Err(fail("a record with parts that are not known to this version"));
+    }
+    let mut part = |bit: u8| -> Result<Option<String>, DecodeError> {
+        let there = present & (1 << bit) != 0;
+        if there { Ok(Some(take_text(rest)?.to_owned())) } else { Ok(None) }
+    };
+    let (actor, request_id, data) = (part(0)?, part(1)?, part(2)?);
+    let signed = if present & SIGNED == 0 {
+        None
+    } else {
+        let text = take_text(rest)?.to_owned();
+        let signature = exactly(take_bytes(rest)?, "a signature")?;
+        let public_key = exactly(take_bytes(rest)?, "a public key")?;
+        Some(Signed { proposal: SignedProposal { text, signature }, public_key })
+    };
+    let extra = Extra { actor, request_id, data, signed: signed.map(Box::new) };
+    let extra = (*present != 0).then(|| Arc::new(extra));
+    Ok(Stamp { time_ms, index, term, extra })
+}
+
+/// Marks a record with a signed proposal (from feature level 2 on).
+const SIGNED: u8 = 0b1000;
+
+pub(crate) fn record(what: HistoryKind, revision: u64, version: u64, stamp: &Stamp) -> HistoryRecord<String> {
+    let Stamp { time_ms, index, term, extra } = stamp.clone();
+    let Extra { actor, request_id, data, signed } = extra.as_deref().cloned().unwrap_or_default();
+    let signed = signed.map(|signed| Signed::into_proof(*signed));
+    HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed }
 }
 
 impl Refusal {

@@ -11,6 +11,7 @@
 mod agenda;
 mod any_object;
 mod canonical;
+mod check_error;
 mod command;
 mod condition;
 mod data;
@@ -28,13 +29,17 @@ mod hooks;
 mod instance;
 mod json;
 mod keys;
+mod levels;
 mod limits;
 mod lint;
+mod machine;
+mod members;
 mod migration;
 mod names;
 mod parse;
 mod parse_expression;
 mod principals;
+mod propose_signed;
 mod query;
 mod reason;
 mod registry;
@@ -44,6 +49,7 @@ mod shared_map;
 mod signed;
 mod snapshot;
 mod suggest;
+mod table_outcome;
 mod take;
 mod toml_tree;
 mod transaction;
@@ -53,33 +59,37 @@ mod value;
 mod wire;
 mod wording;
 
-pub use command::{CheckError, Command, DATA_BYTES_MAX, DEFINITION_BYTES_MAX, Proposal, Take, Wish};
-pub use definition::{BUILT_IN, CONTEXT_LEVEL, Definition, InvalidDefinition, StateId};
+pub use check_error::CheckError;
+pub use command::{
+    Command, DATA_BYTES_MAX, DEFINITION_BYTES_MAX, Proposal, TRANSACTION_STEPS_MAX, Take, Wish,
+};
+pub use definition::{BUILT_IN, Definition, InvalidDefinition, StateId};
 pub use diagnostic::{Diagnostic, Severity, Span};
 pub use expression::{ExpressionFault, Meter};
-pub use feed::{FEED_LEVEL, FeedEvent, FeedPage};
+pub use feed::{FeedEvent, FeedPage};
 pub use fields::{FIELDS_MAX, FieldFault, Misfit};
-pub use fire::{Decision, Step, Subject, fire};
+pub use fire::{Decision, Subject, fire};
 pub use format::Format;
 pub use hash::Hash;
 pub use hooks::{HOOK_ERROR_BYTES_MAX, HOOKS_LEN_MAX, Hook, HookChange, Hooks};
+pub use instance::Step;
+pub use levels::{CONTEXT_LEVEL, FEATURE_LEVEL_MAX, FEED_LEVEL, PRINCIPALS_LEVEL};
 pub use limits::Limits;
 pub use names::{ID_BYTES_MAX, NAME_BYTES_MAX, check_id, check_name};
 pub use parse::{Checked, SOURCE_BYTES_MAX, parse, parse_bytes};
-pub use principals::{AccessChange, GRANTS_LEN_MAX, PRINCIPALS_LEVEL, Principal, Principals};
+pub use principals::{AccessChange, GRANTS_LEN_MAX, Principal, Principals, PublicKey};
 pub use query::{Filter, LIST_SCAN_MAX, QueryError};
 pub use quorate_api::feed::{EventFilter, Place};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;
 pub use reason::{Reason, ValueOf};
-pub use registry::{FEATURE_LEVEL_MAX, Registry};
+pub use registry::Registry;
 pub use reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TableOutcome, TakenReply,
-    Transacted,
+    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply, Transacted,
 };
-pub use signed::{PublicKey, SIGNED_BYTES_MAX, SignatureFault, SignedProposal, Statement, is_signed};
+pub use signed::{SIGNED_BYTES_MAX, SignatureFault, SignedProposal, Statement, is_signed};
 pub use snapshot::snapshot_totals;
 pub use suggest::did_you_mean;
-pub use transaction::TRANSACTION_STEPS_MAX;
+pub use table_outcome::TableOutcome;
 pub use validate::{DESCRIPTION_BYTES_MAX, EVENTS_MAX, STATES_MAX, TAGS_MAX, TRANSITIONS_MAX};

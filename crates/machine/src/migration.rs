@@ -10,38 +10,25 @@ use quorate_replica::state_machine::Context;
 
 use crate::data::Data;
 use crate::definition::{Definition, StateId};
-use crate::draft::assignments;
-use crate::expression::{COMMAND_COST_MAX, Expression, Meter, Scope};
+use crate::draft::Migration;
+use crate::expression::{COMMAND_COST_MAX, Meter, Scope};
 use crate::fields::{self, Field, FieldFault, check_size};
 use crate::fire::{Subject, deadline_or_now};
 use crate::instance::{Extra, Instance, Stamp};
 use crate::keys::{MIGRATION_KEYS, check_keys};
+use crate::machine::Machine;
+use crate::members::{find, object, string};
 use crate::parse_expression::Names;
 use crate::query::{QueryError, read_aged, write_aged};
 use crate::reason::{Reason, ValueOf};
-use crate::registry::{Machine, Registry, state_of};
+use crate::registry::{Registry, state_of};
 use crate::reply::{Migrated, Rejected, Reply};
-use crate::validate::{States, find, object, string};
-use crate::value::{Member, Value, member};
+use crate::validate::States;
+use crate::value::{Member, Value};
 use crate::wording::join;
 
 /// The number of instances that one command moves, so that other commands do not wait for more.
 const MOVES_MAX: usize = 1_000;
-
-/// How the instances of an older version become instances of this one.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Migration {
-    /// The older version.
-    pub(crate) from: u64,
-    /// The new names of states, by their old names. Other states keep their name.
-    pub(crate) states: BTreeMap<String, String>,
-    /// Declared fields of the older version, which this version does not have.
-    pub(crate) context: Vec<Field>,
-    /// All fields that the expressions can read: those of `context`, and those of this version.
-    pub(crate) readable: Vec<Field>,
-    /// The new values of fields, by the number of the field.
-    pub(crate) assign: Vec<(usize, Arc<Expression>)>,
-}
 
 impl States<'_, '_> {
     /// `migrate`: how the instances of an older version become instances of this one.
@@ -76,22 +63,6 @@ impl States<'_, '_> {
         let assign =
             find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
         Some(Migration { from, states, context, readable, assign })
-    }
-}
-
-impl Migration {
-    pub(crate) fn to_value<'a>(&self, name: &impl Fn(usize) -> &'a str) -> Value {
-        let from = i64::try_from(self.from).expect("versions come from 64-bit signed integers");
-        let mut members = vec![member("from", Value::Int(from))];
-        if !self.states.is_empty() {
-            let state = |(old, new): (&String, &String)| member(old, Value::string(new));
-            members.push(member("states", Value::Object(self.states.iter().map(state).collect())));
-        }
-        if !self.context.is_empty() {
-            members.push(member("context", fields::to_value(&self.context)));
-        }
-        members.extend(assignments(&self.assign, name));
-        Value::Object(members)
     }
 }
 

@@ -7,14 +7,10 @@ use std::sync::Arc;
 use quorate_api::access::{Grant, Role, check_principal, roles_for};
 use quorate_replica::state_machine::DecodeError;
 
-use crate::command::CheckError;
+use crate::check_error::CheckError;
 use crate::hash::Hash;
-use crate::reply::TableOutcome;
-use crate::signed::PublicKey;
-use crate::wire::{Fields, Writer, fail, put_bytes, take_text};
-
-/// The feature level from which on the cluster has this table.
-pub const PRINCIPALS_LEVEL: u16 = 2;
+use crate::table_outcome::TableOutcome;
+use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_text};
 
 /// A user or a program.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,6 +21,34 @@ pub struct Principal {
     pub grants: Vec<Grant>,
     /// Its key for signed proposals.
     pub key: Option<PublicKey>,
+}
+
+/// The maximum size of the id of a cluster, in bytes.
+const CLUSTER_BYTES_MAX: usize = 64;
+
+/// The public key of a principal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PublicKey {
+    /// The Ed25519 key.
+    pub bytes: [u8; 32],
+    /// The cluster that a signed text must name. It is stored with the key, because a recovered cluster has a new id, and its keys stay valid.
+    pub cluster: String,
+}
+
+impl PublicKey {
+    /// Writes the fields 4 and 5 of a principal or of a change of its key.
+    pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
+        writer.bytes(4, &self.bytes).text(5, &self.cluster);
+    }
+
+    pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Option<PublicKey>, DecodeError> {
+        let Some(bytes) = fields.optional(4) else { return Ok(None) };
+        let cluster = fields.string(5)?;
+        if cluster.len() > CLUSTER_BYTES_MAX {
+            return Err(fail("the id of a cluster is too long"));
+        }
+        Ok(Some(PublicKey { bytes: exactly(bytes, "a public key")?, cluster }))
+    }
 }
 
 /// A change of the table.

@@ -4,6 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_api::definition::MachineSummary;
+use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, InstanceSummary};
 
@@ -12,10 +13,11 @@ use crate::command::Wish;
 use crate::condition::Condition;
 use crate::definition::{BUILT_IN, Definition, StateId};
 use crate::expression::Meter;
+use crate::feed::FeedPage;
 use crate::fields;
-use crate::instance::{Cause, Extra, Instance, Move, Refusal, Stamp};
-use crate::registry::{Machine, Registry};
-use crate::signed::Signed;
+use crate::instance::{Cause, Instance, Move, Refusal, record};
+use crate::machine::Machine;
+use crate::registry::Registry;
 use crate::suggest::did_you_mean;
 
 /// Which instances a list has.
@@ -351,6 +353,61 @@ impl Registry {
     }
 }
 
+impl Registry {
+    /// The time at which the feed began, in milliseconds since 1970. `None`: there is no feed yet.
+    pub fn feed_birth_ms(&self) -> Option<u64> {
+        self.feed.gone.map(|_| self.feed.birth_ms)
+    }
+
+    /// A reader can go on from this place or a later one: the place of the newest event that is no longer kept.
+    pub fn feed_start(&self) -> Option<Place> {
+        self.feed.gone
+    }
+
+    /// The number of events after this place.
+    pub fn feed_len_after(&self, place: Place) -> u64 {
+        let chunks = &self.feed.chunks;
+        let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
+        let later = chunks.range(first..).map(|chunk| chunk.len()).sum::<usize>();
+        let before = chunks.get(first).map_or(0, |chunk| {
+            let gone = if first == 0 { self.feed.skipped } else { 0 };
+            gone.max(chunk.partition_point(|event| event.place() <= place))
+        });
+        (later - before) as u64
+    }
+
+    /// The place of the newest event. `None` if the feature level of the cluster is lower than [`FEED_LEVEL`](crate::FEED_LEVEL).
+    pub fn feed_end(&self) -> Option<Place> {
+        self.feed.end()
+    }
+
+    /// At most `limit` events after this place that the reader wants. It looks at a limited number of events, because `apply` waits while a read runs.
+    ///
+    /// # Errors
+    /// If the next event is gone.
+    pub fn feed_after(
+        &self,
+        place: Place,
+        filter: &EventFilter,
+        limit: usize,
+    ) -> Result<FeedPage, QueryError> {
+        if self.feed.gone.is_none_or(|gone| place < gone) {
+            return Err(QueryError::Gone);
+        }
+        let (mut events, mut through) = (Vec::new(), place);
+        for event in self.feed.after(place).take(FEED_SCAN_MAX) {
+            if events.len() == limit {
+                break;
+            }
+            through = event.place();
+            if event.fits(filter) {
+                events.push(event.clone());
+            }
+        }
+        Ok(FeedPage { events, through })
+    }
+}
+
 impl Machine {
     /// Refuses a state if neither the newest version nor an older version with instances has it.
     fn check_state(&self, state: &str) -> Result<(), QueryError> {
@@ -420,14 +477,10 @@ fn refused(machine: &Machine, refusal: &Refusal) -> HistoryRecord<String> {
     record(what, refusal.revision, refusal.version, &refusal.stamp)
 }
 
-pub(crate) fn record(what: HistoryKind, revision: u64, version: u64, stamp: &Stamp) -> HistoryRecord<String> {
-    let Stamp { time_ms, index, term, extra } = stamp.clone();
-    let Extra { actor, request_id, data, signed } = extra.as_deref().cloned().unwrap_or_default();
-    let signed = signed.map(|signed| Signed::into_proof(*signed));
-    HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed }
-}
-
 /// The maximum number of instances that one call of [`Registry::list`] looks at. It is limited because `apply` waits while a read runs.
 pub const LIST_SCAN_MAX: usize = 100_000;
 /// A page of a history ends when its data reaches this size, in bytes: a thousand records could have 64 KiB each.
 const HISTORY_PAGE_BYTES: usize = 4 << 20;
+
+/// The number of events that one call of [`Registry::feed_after`] looks at.
+const FEED_SCAN_MAX: usize = 20_000;

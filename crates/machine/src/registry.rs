@@ -5,28 +5,30 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_api::outcome::{Committed, Created, Ignored};
-use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
 use crate::agenda::Agenda;
 use crate::canonical::hash_of;
-use crate::command::{CheckError, Command, Proposal};
+use crate::check_error::CheckError;
+use crate::command::{Command, Proposal};
 use crate::data::Data;
-use crate::definition::{CONTEXT_LEVEL, Definition, StateId};
+use crate::definition::Definition;
 use crate::expression::{COMMAND_COST_MAX, Meter};
-use crate::feed::{FEED_LEVEL, Feed, Kind};
+use crate::feed::{Feed, Kind};
 use crate::fields::read_values;
-use crate::fire::{Decision, Others, SUGGESTIONS_FROM_MAX, Step, Subject, admit, deadline, fire, time_out};
+use crate::fire::{Decision, Others, SUGGESTIONS_FROM_MAX, Subject, admit, deadline, fire, time_out};
 use crate::hash::Hash;
 use crate::hooks::{HookChange, Hooks};
-use crate::instance::{Cause, Extra, Instance, Stamp};
+use crate::instance::{Cause, Extra, Instance, Stamp, Step};
+use crate::levels::{CONTEXT_LEVEL, FEATURE_LEVEL_MAX, PRINCIPALS_LEVEL};
 use crate::limits::Limits;
-use crate::principals::{AccessChange, PRINCIPALS_LEVEL, Principals};
+use crate::machine::Machine;
+use crate::principals::{AccessChange, Principals};
 use crate::reason::{Reason, ValueOf};
-use crate::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged, TableOutcome};
-use crate::shared_map::SharedMap;
+use crate::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged};
 use crate::snapshot;
 use crate::suggest::did_you_mean;
+use crate::table_outcome::TableOutcome;
 
 /// All definitions and instances. It always has the built-in machine `lifecycle`.
 ///
@@ -47,17 +49,6 @@ pub struct Registry {
     pub(crate) definitions_bytes: u64,
     pub(crate) feed: Feed,
     pub(crate) hooks: Hooks,
-}
-
-/// One machine: its versions and its instances.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Machine {
-    /// Invariant: never empty.
-    pub(crate) versions: BTreeMap<u64, Arc<Definition>>,
-    /// The instances. They are shared with snapshots, so a change after a snapshot copies the instance first.
-    pub(crate) instances: SharedMap<Arc<Instance>>,
-    /// The number of instances in each state, by version. Invariant: equal to a count over `instances`.
-    pub(crate) counts: BTreeMap<u64, Vec<u64>>,
 }
 
 impl Default for Registry {
@@ -427,45 +418,6 @@ impl Registry {
     }
 }
 
-impl Machine {
-    /// The newest version.
-    pub(crate) fn latest(&self) -> &Arc<Definition> {
-        let newest = if planted::is(Bug::VersionsOrderedAsText) {
-            self.versions.iter().max_by_key(|(version, _)| version.to_string())
-        } else {
-            self.versions.last_key_value()
-        };
-        newest.expect("a machine has at least one version").1
-    }
-
-    /// The definition of an instance.
-    pub(crate) fn definition_of(&self, instance: &Instance) -> &Arc<Definition> {
-        self.versions.get(&instance.version).expect("an instance's version stays for ever")
-    }
-
-    /// The number of instances.
-    pub(crate) fn total(&self) -> u64 {
-        self.instances.len() as u64
-    }
-
-    /// The number of instances in a state of this name, over all versions.
-    pub(crate) fn count_in(&self, state: &str) -> u64 {
-        let places = self.places(state).into_iter();
-        places.map(|(version, state)| self.counts[&version][usize::from(state.0)]).sum()
-    }
-
-    /// Changes the number of instances in a state of a version.
-    fn count(&mut self, (version, state): (u64, StateId), change: i64) {
-        let states = self
-            .counts
-            .get_mut(&version)
-            .expect("each version has its counts from the day it is put in force");
-        let count = &mut states[usize::from(state.0)];
-        *count =
-            count.checked_add_signed(change).expect("an instance leaves a state only after it entered it");
-    }
-}
-
 /// Checks the definition in a command and its hash.
 fn examine(canonical_json: &str, hash: Hash) -> Result<Definition, DefineOutcome> {
     let actual = hash_of(canonical_json);
@@ -507,12 +459,6 @@ pub(crate) fn reject(context: &Context, reason: Reason, instance: Option<Instanc
     let (index, term) = (context.entry.index.0, context.entry.term.0);
     Reply::Rejected(Rejected { reason, instance, index, term })
 }
-
-/// The highest feature level that this version understands. A change of the effect of a command needs a higher level, and the old effect as long as the level
-/// of the cluster is lower.
-///
-/// Level 2 adds the table of principals and signed proposals, level 3 contexts, guards and timeouts, level 4 the feed and hooks.
-pub const FEATURE_LEVEL_MAX: u16 = FEED_LEVEL;
 
 /// The event of a transition by force. No event can have this name.
 const FORCED: &str = "(force)";

@@ -8,6 +8,7 @@ use quorate_replica::state_machine::{Codec, DecodeError};
 use crate::command::{decode_all, encode_all};
 use crate::hash::Hash;
 use crate::reason::Reason;
+use crate::table_outcome::TableOutcome;
 use crate::wire::{Fields, Writer, fail};
 
 /// The reply to a command.
@@ -103,24 +104,6 @@ pub struct TableChanged {
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-}
-
-/// The outcome of `Access` and `Hook`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TableOutcome {
-    /// The table is as wanted.
-    Done,
-    /// There is another principal with this name or this token.
-    Exists,
-    /// There is no principal or hook with this name.
-    Unknown,
-    /// The table is full.
-    LimitReached {
-        /// The limit.
-        len_max: usize,
-    },
-    /// The command is invalid, or the cluster does not have the table yet. The caller should have checked this.
-    Invalid,
 }
 
 /// The answer to `Define`.

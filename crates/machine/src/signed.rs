@@ -8,25 +8,18 @@ use quorate_api::access::Role;
 use quorate_api::header::check_key;
 use quorate_api::signed::{PURPOSE, Proof, SignedText, to_hex};
 use quorate_replica::request::RequestId;
-use quorate_replica::state_machine::{Context, DecodeError};
+use quorate_replica::state_machine::DecodeError;
 use ring::signature::{ED25519, UnparsedPublicKey};
 use sha2::{Digest, Sha256};
 
-use crate::command::{CheckError, DATA_BYTES_MAX, Proposal, Wish, at_most};
-use crate::expression::Meter;
+use crate::check_error::{CheckError, at_most};
+use crate::command::{DATA_BYTES_MAX, Proposal, Wish};
 use crate::hash::Hash;
-use crate::instance::{Extra, Stamp};
-use crate::principals::{PRINCIPALS_LEVEL, Principals};
-use crate::reason::Reason;
-use crate::registry::{Registry, reject};
-use crate::reply::Reply;
-use crate::wire::{Fields, Writer, exactly, fail};
+use crate::principals::Principals;
+use crate::wire::fail;
 
 /// The maximum size of a signed text, in bytes: the data of a proposal and 8 KiB for everything else.
 pub const SIGNED_BYTES_MAX: usize = DATA_BYTES_MAX + 8 * 1024;
-
-/// The maximum size of the id of a cluster, in bytes.
-const CLUSTER_BYTES_MAX: usize = 64;
 
 /// A signed proposal, as it is in the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,15 +28,6 @@ pub struct SignedProposal {
     pub text: String,
     /// The Ed25519 signature of the text.
     pub signature: [u8; 64],
-}
-
-/// The public key of a principal.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PublicKey {
-    /// The Ed25519 key.
-    pub bytes: [u8; 32],
-    /// The cluster that a signed text must name. It is stored with the key, because a recovered cluster has a new id, and its keys stay valid.
-    pub cluster: String,
 }
 
 /// The content of a signed text.
@@ -173,49 +157,6 @@ impl Statement {
     }
 }
 
-impl Registry {
-    /// Applies a signed proposal. One with a wrong signature is not in the history of the instance: otherwise anyone could fill the history.
-    pub(crate) fn propose_signed(&mut self, context: &Context, signed: SignedProposal) -> Reply {
-        let statement = match signed.read() {
-            Ok(statement) if context.level >= PRINCIPALS_LEVEL => statement,
-            Ok(_) | Err(_) => return reject(context, Reason::Malformed, None),
-        };
-        let public_key = match self.examine(context, &signed, &statement) {
-            Ok(public_key) => public_key,
-            Err(fault) => return reject(context, Reason::Signature(fault), None),
-        };
-        let signed = Some(Signed { proposal: signed, public_key });
-        let Statement { by, mut proposal, .. } = statement;
-        proposal.roles = Some(self.principals.roles(&by, &proposal.machine));
-        let context = &Context { actor: Some(by), ..context.clone() };
-        let stamp = |_| Stamp::with(context, Extra { signed: signed.map(Box::new), ..Extra::default() });
-        self.propose(context, proposal, stamp, &Meter::default())
-    }
-
-    fn examine(
-        &self,
-        context: &Context,
-        signed: &SignedProposal,
-        statement: &Statement,
-    ) -> Result<[u8; 32], SignatureFault> {
-        let public_key = signed.verify(statement, &self.principals)?;
-        if context.request_id.as_ref() != Some(&statement.request_id()) {
-            return Err(SignatureFault::OtherRequest);
-        }
-        // The table of answers has limits, so the answer to the first copy may be gone.
-        let Proposal { machine, id, .. } = &statement.proposal;
-        let instance =
-            self.machines.get(machine.as_str()).and_then(|machine| machine.instances.get(id.as_str()));
-        if instance.is_some_and(|instance| instance.has_signed(&signed.text)) {
-            return Err(SignatureFault::Repeated);
-        }
-        if context.timestamp_ms > statement.until_ms {
-            return Err(SignatureFault::Expired);
-        }
-        Ok(public_key)
-    }
-}
-
 impl Signed {
     pub(crate) fn bytes(&self) -> usize {
         self.proposal.text.len() + self.proposal.signature.len() + self.public_key.len()
@@ -224,21 +165,5 @@ impl Signed {
     pub(crate) fn into_proof(self) -> Proof {
         let Signed { proposal: SignedProposal { text, signature }, public_key } = self;
         Proof { text, signature: to_hex(&signature), public_key: to_hex(&public_key) }
-    }
-}
-
-impl PublicKey {
-    /// Writes the fields 4 and 5 of a principal or of a change of its key.
-    pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
-        writer.bytes(4, &self.bytes).text(5, &self.cluster);
-    }
-
-    pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Option<PublicKey>, DecodeError> {
-        let Some(bytes) = fields.optional(4) else { return Ok(None) };
-        let cluster = fields.string(5)?;
-        if cluster.len() > CLUSTER_BYTES_MAX {
-            return Err(fail("the id of a cluster is too long"));
-        }
-        Ok(Some(PublicKey { bytes: exactly(bytes, "a public key")?, cluster }))
     }
 }

@@ -25,13 +25,13 @@ use crate::agenda::Agenda;
 use crate::command::Wish;
 use crate::data::Data;
 use crate::definition::{Definition, StateId};
-use crate::instance::{Cause, Extra, Instance, Move, Refusal, Stamp};
+use crate::instance::{Cause, Instance, Move, Refusal, put_stamp, take_stamp};
 use crate::limits::Limits;
+use crate::machine::Machine;
 use crate::names::check_id;
 use crate::principals;
-use crate::registry::{Machine, Registry};
-use crate::signed::{Signed, SignedProposal};
-use crate::wire::{Fields, Writer, exactly, fail, put_bytes, put_varint, take_bytes, take_text, take_varint};
+use crate::registry::Registry;
+use crate::wire::{Fields, Writer, fail, put_bytes, put_varint, take_text, take_varint};
 
 const MAGIC: [u8; 5] = *b"QREG\x01";
 const KIND_DEFINITION: u8 = 1;
@@ -368,53 +368,6 @@ impl Places<'_> {
         Ok(refusals)
     }
 }
-
-pub(crate) fn put_stamp(out: &mut Vec<u8>, stamp: &Stamp) {
-    put_varint(out, stamp.time_ms);
-    put_varint(out, stamp.index);
-    put_varint(out, stamp.term);
-    let parts = stamp.extra.as_deref().map(|extra| [&extra.actor, &extra.request_id, &extra.data]);
-    let parts = parts.unwrap_or([&None, &None, &None]);
-    let present = parts.iter().enumerate().map(|(bit, part)| u8::from(part.is_some()) << bit);
-    let signed = stamp.extra.as_deref().and_then(|extra| extra.signed.as_deref());
-    out.push(present.sum::<u8>() | if signed.is_some() { SIGNED } else { 0 });
-    for part in parts.into_iter().flatten() {
-        put_bytes(out, part.as_bytes());
-    }
-    if let Some(Signed { proposal, public_key }) = signed {
-        put_bytes(out, proposal.text.as_bytes());
-        put_bytes(out, &proposal.signature);
-        put_bytes(out, public_key);
-    }
-}
-
-pub(crate) fn take_stamp(rest: &mut &[u8]) -> Result<Stamp, DecodeError> {
-    let (time_ms, index, term) = (take_varint(rest)?, take_varint(rest)?, take_varint(rest)?);
-    let Some((present, after)) = rest.split_first() else { return Err(fail("a record ends early")) };
-    *rest = after;
-    if *present > 0b111 | SIGNED {
-        return Err(fail("a record with parts that are not known to this version"));
-    }
-    let mut part = |bit: u8| -> Result<Option<String>, DecodeError> {
-        let there = present & (1 << bit) != 0;
-        if there { Ok(Some(take_text(rest)?.to_owned())) } else { Ok(None) }
-    };
-    let (actor, request_id, data) = (part(0)?, part(1)?, part(2)?);
-    let signed = if present & SIGNED == 0 {
-        None
-    } else {
-        let text = take_text(rest)?.to_owned();
-        let signature = exactly(take_bytes(rest)?, "a signature")?;
-        let public_key = exactly(take_bytes(rest)?, "a public key")?;
-        Some(Signed { proposal: SignedProposal { text, signature }, public_key })
-    };
-    let extra = Extra { actor, request_id, data, signed: signed.map(Box::new) };
-    let extra = (*present != 0).then(|| Arc::new(extra));
-    Ok(Stamp { time_ms, index, term, extra })
-}
-
-/// Marks a record with a signed proposal (from feature level 2 on).
-const SIGNED: u8 = 0b1000;
 
 fn damaged(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)

@@ -12,10 +12,11 @@ use crate::definition::{Reaction, StateId};
 use crate::expression::{COMMAND_COST_MAX, ExpressionFault, Meter};
 use crate::feed::Kind;
 use crate::fields;
-use crate::fire::{Decision, Others, SUGGESTIONS_FROM_MAX, Step, Subject, fire, never, unknown_state};
-use crate::instance::Stamp;
+use crate::fire::{Decision, Others, SUGGESTIONS_FROM_MAX, Subject, fire, never, unknown_state};
+use crate::instance::{Stamp, Step};
+use crate::machine::Machine;
 use crate::reason::Reason;
-use crate::registry::{Machine, Registry, reject, state_of};
+use crate::registry::{Registry, reject, state_of};
 use crate::reply::{Reply, TakenReply};
 use crate::suggest::did_you_mean;
 

@@ -12,9 +12,6 @@ use crate::reason::Reason;
 use crate::registry::{Registry, reject};
 use crate::reply::{Reply, Transacted};
 
-/// The maximum number of steps.
-pub const TRANSACTION_STEPS_MAX: usize = 128;
-
 impl Registry {
     /// Decides the steps one after the other. If one is rejected, the instances are as before.
     pub(crate) fn transact(&mut self, context: &Context, steps: Vec<Command>) -> Reply {

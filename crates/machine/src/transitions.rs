@@ -7,8 +7,9 @@ use crate::diagnostic::{Report, Span};
 use crate::draft::{DraftReaction, DraftState, DraftTransition, Limit, Reactions, TimeLimit, Timeout};
 use crate::expression::Expression;
 use crate::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
+use crate::members::{find, object, string, wrong_kind};
 use crate::parse_expression::{Mistake, Names};
-use crate::validate::{States, description, find, meta, named, object, string, wrong_kind};
+use crate::validate::{States, description, meta, named};
 use crate::value::{Item, Member, Value};
 use crate::wording::{join, shown};
 

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::diagnostic::{Report, Span};
-use crate::draft::{Draft, DraftState, Reactions};
+use crate::draft::{Draft, DraftState, Migration, Reactions};
 use crate::fields::{self, Field};
 use crate::format::Format;
 use crate::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
-use crate::migration::Migration;
+use crate::members::{find, object, string, wrong_kind};
 use crate::names::{NAME_BYTES_MAX, check_name};
 use crate::suggest::did_you_mean;
 use crate::value::{Item, Member, Value, object_word};
@@ -335,37 +335,6 @@ pub(crate) fn meta(members: &[Member], path: &str, report: &mut Report) -> Optio
     let found = find(members, "meta")?;
     let content = object(&found.item, &join(path, "meta"), report)?;
     (!content.is_empty()).then(|| found.item.value.clone())
-}
-
-pub(crate) fn find<'a>(members: &'a [Member], key: &str) -> Option<&'a Member> {
-    members.iter().find(|member| member.key == key)
-}
-
-pub(crate) fn object<'a>(item: &'a Item, path: &str, report: &mut Report) -> Option<&'a [Member]> {
-    if let Value::Object(members) = &item.value {
-        return Some(members);
-    }
-    wrong_kind(item, path, object_word(report.format), report);
-    None
-}
-
-pub(crate) fn string<'a>(item: &'a Item, path: &str, report: &mut Report) -> Option<&'a str> {
-    if let Value::String(text) = &item.value {
-        return Some(text);
-    }
-    wrong_kind(item, path, "a string", report);
-    None
-}
-
-pub(crate) fn wrong_kind(item: &Item, path: &str, wanted: &str, report: &mut Report) {
-    if item.value != Value::Faulty {
-        report.fault(
-            item.span,
-            path,
-            format!("expected {wanted}, found {}", item.value.kind(report.format)),
-            None,
-        );
-    }
 }
 
 pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> bool {

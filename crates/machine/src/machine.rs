@@ -1,0 +1,60 @@
+//! One machine of the registry: its versions, its instances and the counts of its states.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_replica::planted::{self, Bug};
+
+use crate::definition::{Definition, StateId};
+use crate::instance::Instance;
+use crate::shared_map::SharedMap;
+
+/// One machine: its versions and its instances.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Machine {
+    /// Invariant: never empty.
+    pub(crate) versions: BTreeMap<u64, Arc<Definition>>,
+    /// The instances. They are shared with snapshots, so a change after a snapshot copies the instance first.
+    pub(crate) instances: SharedMap<Arc<Instance>>,
+    /// The number of instances in each state, by version. Invariant: equal to a count over `instances`.
+    pub(crate) counts: BTreeMap<u64, Vec<u64>>,
+}
+
+impl Machine {
+    /// The newest version.
+    pub(crate) fn latest(&self) -> &Arc<Definition> {
+        let newest = if planted::is(Bug::VersionsOrderedAsText) {
+            self.versions.iter().max_by_key(|(version, _)| version.to_string())
+        } else {
+            self.versions.last_key_value()
+        };
+        newest.expect("a machine has at least one version").1
+    }
+
+    /// The definition of an instance.
+    pub(crate) fn definition_of(&self, instance: &Instance) -> &Arc<Definition> {
+        self.versions.get(&instance.version).expect("an instance's version stays for ever")
+    }
+
+    /// The number of instances.
+    pub(crate) fn total(&self) -> u64 {
+        self.instances.len() as u64
+    }
+
+    /// The number of instances in a state of this name, over all versions.
+    pub(crate) fn count_in(&self, state: &str) -> u64 {
+        let places = self.places(state).into_iter();
+        places.map(|(version, state)| self.counts[&version][usize::from(state.0)]).sum()
+    }
+
+    /// Changes the number of instances in a state of a version.
+    pub(crate) fn count(&mut self, (version, state): (u64, StateId), change: i64) {
+        let states = self
+            .counts
+            .get_mut(&version)
+            .expect("each version has its counts from the day it is put in force");
+        let count = &mut states[usize::from(state.0)];
+        *count =
+            count.checked_add_signed(change).expect("an instance leaves a state only after it entered it");
+    }
+}

@@ -1,0 +1,55 @@
+//! The registry applies a signed proposal: it checks the signature, the request id, the history and the time limit.
+
+use quorate_replica::state_machine::Context;
+
+use crate::command::Proposal;
+use crate::expression::Meter;
+use crate::instance::{Extra, Stamp};
+use crate::levels::PRINCIPALS_LEVEL;
+use crate::reason::Reason;
+use crate::registry::{Registry, reject};
+use crate::reply::Reply;
+use crate::signed::{SignatureFault, Signed, SignedProposal, Statement};
+
+impl Registry {
+    /// Applies a signed proposal. One with a wrong signature is not in the history of the instance: otherwise anyone could fill the history.
+    pub(crate) fn propose_signed(&mut self, context: &Context, signed: SignedProposal) -> Reply {
+        let statement = match signed.read() {
+            Ok(statement) if context.level >= PRINCIPALS_LEVEL => statement,
+            Ok(_) | Err(_) => return reject(context, Reason::Malformed, None),
+        };
+        let public_key = match self.examine(context, &signed, &statement) {
+            Ok(public_key) => public_key,
+            Err(fault) => return reject(context, Reason::Signature(fault), None),
+        };
+        let signed = Some(Signed { proposal: signed, public_key });
+        let Statement { by, mut proposal, .. } = statement;
+        proposal.roles = Some(self.principals.roles(&by, &proposal.machine));
+        let context = &Context { actor: Some(by), ..context.clone() };
+        let stamp = |_| Stamp::with(context, Extra { signed: signed.map(Box::new), ..Extra::default() });
+        self.propose(context, proposal, stamp, &Meter::default())
+    }
+
+    fn examine(
+        &self,
+        context: &Context,
+        signed: &SignedProposal,
+        statement: &Statement,
+    ) -> Result<[u8; 32], SignatureFault> {
+        let public_key = signed.verify(statement, &self.principals)?;
+        if context.request_id.as_ref() != Some(&statement.request_id()) {
+            return Err(SignatureFault::OtherRequest);
+        }
+        // The table of answers has limits, so the answer to the first copy may be gone.
+        let Proposal { machine, id, .. } = &statement.proposal;
+        let instance =
+            self.machines.get(machine.as_str()).and_then(|machine| machine.instances.get(id.as_str()));
+        if instance.is_some_and(|instance| instance.has_signed(&signed.text)) {
+            return Err(SignatureFault::Repeated);
+        }
+        if context.timestamp_ms > statement.until_ms {
+            return Err(SignatureFault::Expired);
+        }
+        Ok(public_key)
+    }
+}

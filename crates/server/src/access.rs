@@ -5,8 +5,8 @@
 //! current. So a node that is cut off does not accept a revoked token for longer than that.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
@@ -18,29 +18,10 @@ use quorate_tls::{Holder, Shown};
 use sha2::{Digest, Sha256};
 
 use crate::app::{App, within};
-use crate::audit::Audit;
 use crate::call::read_path;
 use crate::caller::Caller;
 use crate::connection::Access;
 use crate::problem::Failure;
-
-/// What a node needs to decide about requests, beside the replicated table.
-#[derive(Debug)]
-pub(crate) struct Rules {
-    /// The client certificates that are always operators.
-    pub(crate) operators: Vec<String>,
-    audit: Audit,
-    started: Instant,
-    /// When this node last asked for the current table, in milliseconds since its start. 0: never.
-    confirmed_ms: AtomicU64,
-}
-
-impl Rules {
-    pub(crate) fn new(operators: Vec<String>) -> Rules {
-        let (audit, confirmed_ms) = (Audit::default(), AtomicU64::new(0));
-        Rules { operators, audit, started: Instant::now(), confirmed_ms }
-    }
-}
 
 /// Finds the principal of a request and checks its role. Adds the [`Caller`] to the request.
 /// `pattern` is that of its route.

@@ -4,8 +4,6 @@
 //! The checks protect against attacks through a browser on the operator's machine. Any web page may send *simple* requests to `localhost`. With DNS
 //! rebinding (a host name of the attacker first resolves to the attacker's server and then to 127.0.0.1) it could even read the answers.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +22,6 @@ use tracing::{Instrument, Span};
 
 use crate::app::App;
 use crate::call::{Call, media_type, overloaded};
-use crate::config::ServerConfig;
 use crate::connection::{Access, Connection, Exchange};
 use crate::problem::Failure;
 use crate::routes::{Handler, Route};
@@ -86,7 +83,7 @@ async fn admit(
     let mut call = Call::new(connection, pattern, head)?;
     let answering = match route.handler {
         Handler::Whole(handler) => {
-            call.read_body(app, body).await?;
+            call.read_body(body, app.limits.body_bytes_max, app.timeouts.body).await?;
             handler(app.clone(), call)
         }
         Handler::Streaming(handler) => handler(app.clone(), call, body),
@@ -140,54 +137,6 @@ fn deliberate(headers: &HeaderMap) -> Result<(), Failure> {
     ))
 }
 
-/// The host names of this server.
-#[derive(Debug)]
-pub(crate) struct Hosts(BTreeSet<String>);
-
-impl Hosts {
-    /// All names in the settings: the listen addresses, the advertised addresses, the members, and `listen.hosts`.
-    pub(crate) fn of(config: &ServerConfig) -> Hosts {
-        let members = config.cluster.members.iter();
-        let members = members.flat_map(|member| [Some(&member.peer), member.api.as_ref()]).flatten();
-        let advertised = [&config.advertise.api, &config.advertise.peer].into_iter().flatten();
-        let all = members.chain(advertised).chain([&config.listen.api]).chain(&config.listen.hosts);
-        Hosts(all.map(|address| host(address)).chain(["localhost".to_owned()]).collect())
-    }
-
-    /// Refuses unknown host names. IP addresses are safe, because DNS rebinding needs a name. A request without a host does not come from a browser.
-    fn check(&self, request: &Request) -> Result<(), Failure> {
-        let named = request.headers().get_all(header::HOST).iter();
-        let named = named.map(|value| String::from_utf8_lossy(value.as_bytes()));
-        let target = request.uri().authority().map(|authority| authority.as_str().into());
-        for authority in named.chain(target) {
-            let name = host(&authority);
-            let is_address = name.parse::<IpAddr>().is_ok()
-                || name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).is_some_and(is_ipv6);
-            if !is_address && !self.0.contains(&name) {
-                return Err(Failure::new(
-                    ProblemCode::UnknownHost,
-                    format!("the request is for the host {name:?}, and this server does not have that name"),
-                    "use an IP address or localhost, or add the name to listen.hosts in the settings of the node (QUORATE_LISTEN__HOSTS)",
-                ));
-            }
-        }
-        Ok(())
-    }
-}
-
-fn is_ipv6(text: &str) -> bool {
-    text.parse::<Ipv6Addr>().is_ok()
-}
-
-/// The host of `host:port` or `host`, in lower case and without the dot at the end of a full name.
-fn host(authority: &str) -> String {
-    let host = match authority.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-        Some(_) | None => authority,
-    };
-    host.trim_end_matches('.').to_ascii_lowercase()
-}
-
 /// The memory of a request's head: the target, and the headers with the overhead of the library.
 fn head_bytes(request: &Request) -> usize {
     let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 64);
@@ -196,51 +145,3 @@ fn head_bytes(request: &Request) -> usize {
 
 /// The approximate memory of a handler, in bytes.
 const REQUEST_BYTES: usize = 2_048;
-
-#[cfg(test)]
-mod tests {
-    use axum::body::Body;
-    use axum::extract::Request;
-
-    use super::Hosts;
-    use crate::config::ServerConfig;
-
-    /// Q16: any `Host` was accepted, so a web page could read and change a cluster by DNS rebinding.
-    #[test]
-    fn only_addresses_and_names_from_the_settings_are_hosts_of_this_server() {
-        let mut config = ServerConfig::default();
-        config.listen.hosts = vec!["api.example.com".to_owned()];
-        config.advertise.api = Some("Node-1.internal:7480".to_owned());
-        let hosts = Hosts::of(&config);
-        let check = |host: &str| {
-            let request = Request::get("/").header("host", host).body(Body::empty());
-            hosts.check(&request.expect("it is a request")).is_ok()
-        };
-        for host in [
-            "127.0.0.1:7480",
-            "10.1.2.3",
-            "[::1]:7480",
-            "[::1]",
-            "localhost:1",
-            "LOCALHOST.",
-            "api.example.com",
-            "node-1.internal:80",
-        ] {
-            assert!(check(host), "{host}");
-        }
-        for host in [
-            "evil.example",
-            "localhost.evil.example",
-            "127.0.0.1.evil.example",
-            "api.example.com.evil:7480",
-            "",
-            "0x7f.1",
-            "a@localhost",
-        ] {
-            assert!(!check(host), "{host}");
-        }
-        let other_target =
-            Request::get("http://evil.example/").header("host", "localhost").body(Body::empty());
-        assert!(hosts.check(&other_target.expect("it is a request")).is_err());
-    }
-}

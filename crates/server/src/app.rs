@@ -15,18 +15,17 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::Rules;
-use crate::admission::Hosts;
 use crate::call::{Call, Consistency, WriteHeaders};
 use crate::config::{HookSettings, LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
 use crate::connection::Budget;
-use crate::feed::Hub;
-use crate::grpc::Others;
+use crate::hub::Hub;
 use crate::problem::{Failure, json};
-use crate::proposals;
-use crate::take::Lines;
+use crate::proto::Others;
+use crate::rules::{Hosts, Rules};
 use crate::telemetry::Telemetry;
 use crate::traces::Tracer;
+use crate::translate;
+use crate::waiting::Lines;
 
 /// The state that all handlers share. A clone is cheap.
 #[derive(Clone)]
@@ -58,7 +57,7 @@ pub(crate) struct AppState {
     /// The calls that wait for an instance.
     pub(crate) lines: Lines,
     /// The readers of the feed.
-    pub(crate) hub: Hub,
+    pub(crate) hub: Arc<Hub>,
     /// See [`App::feed_word`].
     pub(crate) feed_word: OnceLock<u32>,
     pub(crate) hooks: HookSettings,
@@ -104,7 +103,7 @@ impl App {
             tracer: Tracer::new(config.traces.clone()),
             large: Semaphore::new(1),
             lines: Lines::default(),
-            hub: Hub::default(),
+            hub: Arc::default(),
             feed_word: OnceLock::new(),
             hooks: config.hooks.clone(),
             grpc: OnceLock::new(),
@@ -155,7 +154,7 @@ impl App {
         command: Command,
         explain: bool,
     ) -> Result<Result<Proposed<Reply>, Rejection>, Failure> {
-        if let Err(rejection) = proposals::check(&command)? {
+        if let Err(rejection) = translate::check(&command)? {
             return Ok(Err(rejection));
         }
         match self.propose(headers, command, explain, call.timeout()?).await {
@@ -163,7 +162,7 @@ impl App {
                 Ok(Err(Box::pin(self.complete(machine, rejected)).await))
             }
             Ok(proposed) => Ok(Ok(proposed)),
-            Err(error) => Ok(Err(proposals::refused(&error, self)?)),
+            Err(error) => Ok(Err(translate::refused(&error, &self.telemetry)?)),
         }
     }
 

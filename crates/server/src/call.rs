@@ -23,7 +23,6 @@ use quorate_api::problem::ProblemCode;
 use quorate_api::strict::check_json;
 use serde::de::DeserializeOwned;
 
-use crate::app::App;
 use crate::caller::Caller;
 use crate::connection::{Connection, Held};
 use crate::problem::Failure;
@@ -87,8 +86,12 @@ impl Call {
     }
 
     /// Reads the whole body. Memory is taken only for bytes that have arrived, not for the announced length.
-    pub(crate) async fn read_body(&mut self, app: &App, mut body: Body) -> Result<(), Failure> {
-        let bytes_max = app.limits.body_bytes_max;
+    pub(crate) async fn read_body(
+        &mut self,
+        mut body: Body,
+        bytes_max: usize,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
         if body.size_hint().upper().is_some_and(|bytes| bytes > bytes_max as u64) {
             return Err(too_large(bytes_max));
         }
@@ -111,10 +114,10 @@ impl Call {
             self.body = bytes.into();
             Ok(())
         };
-        tokio::time::timeout(app.timeouts.body, reading).await.unwrap_or_else(|_| {
+        tokio::time::timeout(timeout, reading).await.unwrap_or_else(|_| {
             Err(Failure::new(
                 ProblemCode::TooSlow,
-                format!("the body did not arrive within {:?}", app.timeouts.body),
+                format!("the body did not arrive within {timeout:?}"),
                 "send it faster, or raise timeouts.body",
             ))
         })

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::time::Duration;
 
 use quorate::ClusterId;
@@ -13,7 +14,6 @@ use quorate_api::cluster::SettingValue;
 use quorate_tls::{Holder, Tls, TlsError};
 
 use crate::config_file;
-use crate::log::LogFormat;
 use crate::settings::{self, SETTINGS, Setting};
 
 /// The settings of a server. See [`ServerConfig::load`]. `ServerConfig::default()` is a cluster with one node on loopback addresses.
@@ -538,3 +538,34 @@ impl fmt::Display for ConfigError {
 }
 
 impl std::error::Error for ConfigError {}
+
+/// The format of the program's log.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub enum LogFormat {
+    /// Lines for people.
+    #[default]
+    Text,
+    /// One JSON object on each line.
+    Json,
+}
+
+impl fmt::Display for LogFormat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            LogFormat::Text => "text",
+            LogFormat::Json => "json",
+        })
+    }
+}
+
+impl FromStr for LogFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<LogFormat, String> {
+        match text {
+            "text" => Ok(LogFormat::Text),
+            "json" => Ok(LogFormat::Json),
+            other => Err(format!("invalid format `{other}`; write text or json")),
+        }
+    }
+}

@@ -1,167 +1,20 @@
 //! Readers of the feed: `GET /v1/watch`, and the hooks.
 //!
-//! A reader first reads the events since its position from the state, and then gets new ones from the [`Hub`]: one task for all readers of this node. So the
+//! A reader first reads the events since its position from the state, and then gets new ones from the hub (`hub.rs`): one task for all readers of this node. So the
 //! number of readers costs the state machine nothing. If a reader is too slow for the hub, it reads from the state again. Only when its next event is no longer
 //! kept, it ends, and is told.
-
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use quorate::ReadError;
 use quorate_api::feed::{Event, EventFilter, Place, Position};
 use quorate_api::problem::Fate;
 use quorate_machine::{Command, FEED_LEVEL, FeedEvent, FeedPage, HookChange, QueryError, Registry};
 use sha2::{Digest, Sha256};
-use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
+use tokio::sync::mpsc;
 
 use crate::app::App;
+use crate::hub::{CLEAN_INTERVAL, GATHER_TIME, News, PAGE_LEN};
 use crate::problem::Failure;
 use crate::{signed, translate};
-
-/// Gives new events to the readers of this node.
-#[derive(Debug, Default)]
-pub(crate) struct Hub {
-    readers: Mutex<Readers>,
-    /// There is a new reader.
-    joined: Notify,
-}
-
-#[derive(Debug, Default)]
-struct Readers {
-    /// Whether the task runs. It ends when there is no reader.
-    is_running: bool,
-    /// All events up to this place were given to the readers.
-    through: Place,
-    /// Readers of one instance, by machine and id.
-    of_instances: HashMap<(String, String), Vec<Subscription>>,
-    others: Vec<Subscription>,
-}
-
-#[derive(Debug)]
-struct Subscription {
-    filter: EventFilter,
-    /// Whether the reader knows from which place on it gets events.
-    is_told: bool,
-    news: mpsc::Sender<News>,
-}
-
-#[derive(Debug)]
-enum News {
-    /// The reader gets all events from now on.
-    Joined,
-    Event(FeedEvent),
-}
-
-impl Hub {
-    fn readers(&self) -> MutexGuard<'_, Readers> {
-        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn subscribe(&self, app: &App, filter: &EventFilter) -> mpsc::Receiver<News> {
-        let (news, received) = mpsc::channel(NEWS_LEN_MAX);
-        let subscription = Subscription { filter: filter.clone(), is_told: false, news };
-        let mut readers = self.readers();
-        match (&filter.machine, &filter.id) {
-            (Some(machine), Some(id)) => {
-                let place = readers.of_instances.entry((machine.clone(), id.clone()));
-                place.or_default().push(subscription);
-            }
-            _ => readers.others.push(subscription),
-        }
-        if !std::mem::replace(&mut readers.is_running, true) {
-            tokio::spawn(run(app.clone()));
-        }
-        self.joined.notify_one();
-        received
-    }
-}
-
-impl Readers {
-    /// Gives each event of a page to the readers whose filter it fits. False if there is no reader any more.
-    fn give(&mut self, page: &FeedPage) -> bool {
-        let tell = |subscription: &mut Subscription| {
-            subscription.is_told = subscription.is_told || subscription.news.try_send(News::Joined).is_ok();
-        };
-        self.of_instances.values_mut().flatten().filter(|one| !one.is_told).for_each(tell);
-        self.others.iter_mut().filter(|one| !one.is_told).for_each(tell);
-        for event in &page.events {
-            // A reader whose queue is full is dropped here. It then reads from the state.
-            let keep = |one: &mut Subscription| {
-                !event.fits(&one.filter) || one.news.try_send(News::Event(event.clone())).is_ok()
-            };
-            if !self.of_instances.is_empty() {
-                let place = (event.machine.to_string(), event.id.to_string());
-                if let Some(readers) = self.of_instances.get_mut(&place) {
-                    readers.retain_mut(keep);
-                }
-            }
-            self.others.retain_mut(keep);
-        }
-        self.through = page.through;
-        !self.of_instances.is_empty() || !self.others.is_empty()
-    }
-
-    /// Removes readers that have gone.
-    fn clean(&mut self) {
-        let is_there = |one: &mut Subscription| !one.news.is_closed();
-        self.of_instances.retain(|_, readers| {
-            readers.retain_mut(is_there);
-            !readers.is_empty()
-        });
-        self.others.retain_mut(is_there);
-    }
-}
-
-/// The task of the hub.
-async fn run(app: App) {
-    let everything = Arc::new(EventFilter::default());
-    let (mut after, mut cleaned) = (None, Instant::now());
-    loop {
-        let seen = app.node.inspect(|status| status.applied_index);
-        let (filter, from) = (Arc::clone(&everything), after);
-        let read = move |registry: &Registry| {
-            let from = from.or(registry.feed_end())?;
-            // If the events since the last time are gone, the readers must find that out themselves.
-            let page = registry.feed_after(from, &filter, PAGE_LEN);
-            let end = registry.feed_end()?;
-            Some((from, page.unwrap_or(FeedPage { events: Vec::new(), through: end })))
-        };
-        let found = app.node.read_stale(read).await.map(|found| found.value);
-        let Ok(Some((from, page))) = found else {
-            // The node stops, or has no feed yet.
-            *app.hub.readers() = Readers::default();
-            return;
-        };
-        {
-            let mut readers = app.hub.readers();
-            if page.events.is_empty() && from < page.through {
-                *readers = Readers { is_running: true, ..Readers::default() };
-            }
-            if cleaned.elapsed() > CLEAN_INTERVAL {
-                readers.clean();
-                cleaned = Instant::now();
-            }
-            if !readers.give(&page) {
-                readers.is_running = false;
-                return;
-            }
-        }
-        after = Some(page.through);
-        if page.events.len() == PAGE_LEN {
-            continue;
-        }
-        // Events that come shortly after each other are read together.
-        tokio::time::sleep(GATHER_TIME).await;
-        tokio::select! {
-            _ = app.node.wait(|status| status.applied_index > seen) => {}
-            () = app.hub.joined.notified() => {}
-            () = tokio::time::sleep(CLEAN_INTERVAL) => {}
-        }
-    }
-}
 
 /// Reads the feed from a place on.
 pub(crate) struct Reader {
@@ -202,7 +55,7 @@ impl Reader {
         loop {
             match &mut self.state {
                 State::Nothing => {
-                    let mut news = self.app.hub.subscribe(&self.app, &self.filter);
+                    let mut news = self.app.hub.subscribe(&self.app.node, &self.filter);
                     let Some(News::Joined) = news.recv().await else {
                         // The hub has ended. It starts again with the next subscription, if the node still runs.
                         page(&self.app, self.place, &self.filter).await?;
@@ -241,7 +94,7 @@ impl Reader {
     /// Moves the place behind events that the reader does not want. Otherwise a reader that rarely gets an event would soon be behind the oldest one.
     pub(crate) fn pass(&mut self) {
         let State::News(news) = &self.state else { return };
-        let through = self.app.hub.readers().through;
+        let through = self.app.hub.through();
         if news.is_empty() && !news.is_closed() {
             self.place = self.place.max(through);
         }
@@ -320,15 +173,6 @@ impl App {
         })
     }
 }
-
-/// The number of events that the hub keeps for a reader.
-const NEWS_LEN_MAX: usize = 256;
-/// The maximum number of events that one read returns.
-const PAGE_LEN: usize = 1_000;
-/// The time in which the hub gathers events.
-const GATHER_TIME: Duration = Duration::from_millis(2);
-/// The interval in which the hub looks for readers that have gone.
-const CLEAN_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -3,8 +3,7 @@
 //! Each method names its route in the `.proto` file. A call becomes a request to that route, and the JSON of the answer becomes the message. So both interfaces
 //! have the same operations, access rules and errors. Only the streams have code of their own.
 
-use std::convert::Infallible;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -15,9 +14,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message as _;
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
-};
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use quorate_api::access::Role;
 use quorate_api::feed::EventFilter;
 use quorate_api::header::{
@@ -31,64 +28,17 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::Grpc;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
-use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt, service_fn};
 
 use crate::app::App;
-use crate::call::Call;
+use crate::call::{Call, overloaded};
 use crate::connection::Connection;
 use crate::feed::Reader;
 use crate::lines::{Answers, Intake, lines};
 use crate::messages::{Empty, Line, Outcome, Part};
+use crate::proto::{OBJECTS, Others, SERVICE, Unary, plain};
 use crate::watch::{BEAT, may_read, problem};
 use crate::{access, admission};
-
-/// The compiled `.proto` file; a test makes it.
-const DESCRIPTOR: &[u8] = include_bytes!("../proto/quorate.bin");
-/// How the paths of this service begin.
-pub(crate) const SERVICE: &str = "/quorate.v1.Quorate/";
-
-pub(crate) static POOL: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR).expect("a test compares it with the source"));
-
-/// A service of a library.
-type Other = BoxCloneSyncService<Request, axum::http::Response<tonic::body::Body>, Infallible>;
-
-/// The services that every gRPC server has.
-#[derive(Clone)]
-pub(crate) struct Others {
-    health: Other,
-    reflection: Other,
-}
-
-impl Others {
-    /// Starts a task that tells the health of the node.
-    pub(crate) fn start(app: &App) -> Others {
-        let (reporter, health) = tonic_health::server::health_reporter();
-        let (node, stopping) = (app.node.clone(), app.stopping.clone());
-        tokio::spawn(stopping.run_until_cancelled_owned(async move {
-            loop {
-                let serves = node.inspect(|status| status.leader != 0 && !status.removed);
-                let status = match serves {
-                    true => tonic_health::ServingStatus::Serving,
-                    false => tonic_health::ServingStatus::NotServing,
-                };
-                for service in ["", SERVICE.trim_matches('/')] {
-                    reporter.set_service_status(service, status).await;
-                }
-                let changed = node.wait(|status| (status.leader != 0 && !status.removed) != serves);
-                if changed.await.is_err() {
-                    return;
-                }
-            }
-        }));
-        let reflection = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(DESCRIPTOR)
-            .build_v1()
-            .expect("a test compares the descriptor with its source");
-        Others { health: BoxCloneSyncService::new(health), reflection: BoxCloneSyncService::new(reflection) }
-    }
-}
 
 /// Whether a request is for this interface.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
@@ -116,7 +66,11 @@ pub(crate) async fn answer(app: App, connection: Arc<Connection>, request: Reque
         connection,
     };
     let exchange = caller.connection.begin();
-    let others = caller.app.grpc.get_or_init(|| Others::start(&caller.app)).clone();
+    let others = caller
+        .app
+        .grpc
+        .get_or_init(|| Others::start(caller.app.node.clone(), caller.app.stopping.clone()))
+        .clone();
     let answered = match path.strip_prefix(SERVICE) {
         Some("ProposeAll") => {
             let service = service_fn(move |request| propose_all(caller.clone(), request));
@@ -192,23 +146,7 @@ fn read_timeout(text: &str) -> Option<Duration> {
     })
 }
 
-/// A method with one request and one answer.
-pub(crate) struct Unary {
-    pub(crate) input: MessageDescriptor,
-    pub(crate) output: MessageDescriptor,
-    pub(crate) route: String,
-}
-
 impl Unary {
-    pub(crate) fn find(name: &str) -> Option<Unary> {
-        let service = POOL.get_service_by_name(SERVICE.trim_matches('/'))?;
-        let method = service.methods().find(|method| method.name() == name)?;
-        let extension = POOL.get_extension_by_name("quorate.v1.route")?;
-        let options = method.options();
-        let route = options.get_extension(&extension).as_str().unwrap_or_default().to_owned();
-        Some(Unary { input: method.input(), output: method.output(), route })
-    }
-
     fn codec(&self) -> DynamicCodec {
         DynamicCodec(self.input.clone())
     }
@@ -318,7 +256,7 @@ async fn take(caller: Caller, mut lines: Streaming<Line>, mut intake: Intake) ->
     while let Some(line) = lines.message().await? {
         let mut held = caller.connection.hold();
         let has_room = held.grow(line.encoded_len());
-        let line = if has_room { line.read() } else { Err(crate::call::overloaded()) };
+        let line = if has_room { line.read() } else { Err(overloaded()) };
         if !intake.take([(line, held)]).await {
             break;
         }
@@ -434,9 +372,6 @@ fn status(problem: &Problem) -> Status {
     status
 }
 
-/// Fields that are objects in JSON and texts in messages.
-pub(crate) const OBJECTS: [&str; 3] = ["context", "data", "definition"];
-
 /// The fields of a message as in the HTTP interface.
 fn to_json(message: &DynamicMessage) -> Result<Map<String, Value>, Status> {
     let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
@@ -488,15 +423,6 @@ fn write_objects(value: &mut Value) {
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
-}
-
-/// A value without quotes.
-pub(crate) fn plain(value: Option<Value>) -> String {
-    match value {
-        None | Some(Value::Null) => String::new(),
-        Some(Value::String(text)) => text,
-        Some(other) => other.to_string(),
     }
 }
 
@@ -562,13 +488,12 @@ mod tests {
     use tonic::{Code, Request, Status};
     use tonic_prost::ProstCodec;
 
-    use super::{
-        Caller, DynamicCodec, Line, Outcome, POOL, SERVICE, Unary, from_json, read_timeout, to_json,
-    };
+    use super::{Caller, DynamicCodec, Line, Outcome, from_json, read_timeout, to_json};
     use crate::app::App;
     use crate::config::ServerConfig;
     use crate::connection::{Access, Connection};
     use crate::messages::Expected;
+    use crate::proto::{POOL, SERVICE, Unary};
     use crate::routes;
     use crate::routes::tests::Guarded;
     use crate::server::{RunningServer, Server};

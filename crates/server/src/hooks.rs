@@ -30,7 +30,7 @@ use crate::app::App;
 use crate::call::{Call, WriteHeaders};
 use crate::feed::{End, Reader};
 use crate::problem::{Failure, json};
-use crate::{proposals, translate};
+use crate::translate;
 
 /// `GET /v1/hooks`.
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
@@ -80,7 +80,7 @@ async fn change(app: &App, call: &Call, change: HookChange) -> Result<Response, 
     call.allow(&["timeout"])?;
     let name = call.path("name");
     let command = Command::Hook { name: name.clone(), change };
-    if let Err(rejection) = proposals::check(&command)? {
+    if let Err(rejection) = translate::check(&command)? {
         return Err(Failure::new(ProblemCode::TooLarge, rejection.detail, "write less"));
     }
     let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;

@@ -6,8 +6,9 @@
 //! *Knows nothing of* consensus, the log, how definitions are evaluated, or the command line.
 //!
 //! Reading order: `routes.rs` (the table of routes), `call.rs` (one request and its limits), `proposals.rs` (a proposal), `problem.rs` (errors),
-//! `admission.rs` (the checks of every request), `access.rs` (principals and roles), `connection.rs` (the memory of clients), `accept.rs` and `server.rs` (connections, start and stop),
-//! `lines.rs` and `stream.rs` (many proposals and long answers), `feed.rs` (readers of changes), `hooks.rs`, `grpc.rs`, `openapi.rs`, `config.rs` and `settings.rs` (settings), `traces.rs` and `log.rs` (traces and the log of the program).
+//! `admission.rs` (the checks of every request), `access.rs` (principals and roles), `rules.rs` (operators and host names), `connection.rs` (the memory of clients), `accept.rs` and `server.rs` (connections, start and stop),
+//! `lines.rs` and `stream.rs` (many proposals and long answers), `feed.rs` and `hub.rs` (readers of changes), `hooks.rs`,
+//! `proto.rs` and `grpc.rs` (gRPC), `openapi.rs`, `config.rs` and `settings.rs` (settings), `traces.rs` and `log.rs` (traces and the log of the program).
 
 mod accept;
 mod access;
@@ -26,6 +27,7 @@ mod definitions;
 mod feed;
 mod grpc;
 mod hooks;
+mod hub;
 mod instances;
 mod lines;
 mod log;
@@ -38,7 +40,9 @@ mod principals;
 mod probes;
 mod problem;
 mod proposals;
+mod proto;
 mod routes;
+mod rules;
 mod server;
 mod settings;
 mod signed;
@@ -50,12 +54,13 @@ mod traces;
 mod transactions;
 mod translate;
 mod ui;
+mod waiting;
 mod watch;
 
 pub use config::{
-    ClusterSettings, ConfigError, DumpedSetting, HookSettings, LimitSettings, ListenSettings, MemberSettings,
-    NodeSettings, Origin, Override, ServerConfig, TimeoutSettings, TraceSettings,
+    ClusterSettings, ConfigError, DumpedSetting, HookSettings, LimitSettings, ListenSettings, LogFormat,
+    MemberSettings, NodeSettings, Origin, Override, ServerConfig, TimeoutSettings, TraceSettings,
 };
-pub use log::{LogFormat, start_log};
+pub use log::start_log;
 pub use server::{Listeners, RunningServer, Server, StartError};
 pub use ui::console_file;

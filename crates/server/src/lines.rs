@@ -21,7 +21,7 @@ use crate::call::{Call, WriteHeaders, key_request, session_request};
 use crate::caller::Caller;
 use crate::connection::Held;
 use crate::problem::Failure;
-use crate::{access, proposals, transactions, translate};
+use crate::{access, transactions, translate};
 
 /// Takes the lines of a request.
 pub(crate) struct Intake {
@@ -153,7 +153,7 @@ impl Intake {
             *roles = None;
         }
         let headers = WriteHeaders { request_id, ..self.headers.clone() };
-        Ok(proposals::check(&command)?.map(|()| (command, headers)))
+        Ok(translate::check(&command)?.map(|()| (command, headers)))
     }
 }
 
@@ -217,7 +217,7 @@ impl Answers {
 fn answer(app: &App, proposed: Result<Proposed<Reply>, ProposeError>) -> BatchAnswer {
     let outcome = match proposed {
         Ok(Proposed { reply, .. }) => translate::line_outcome(reply),
-        Err(error) => proposals::refused(&error, app).map(LineOutcome::Rejected),
+        Err(error) => translate::refused(&error, &app.telemetry).map(LineOutcome::Rejected),
     };
     match outcome {
         Ok(outcome) => {

@@ -1,8 +1,6 @@
 //! The log of the program: its format, and its level, which operators can change while the program runs.
 
-use std::fmt;
 use std::io::{self, IsTerminal};
-use std::str::FromStr;
 use std::sync::OnceLock;
 
 use axum::response::Response;
@@ -16,42 +14,12 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt as lines, reload};
 
 use crate::call::Call;
+use crate::config::LogFormat;
 use crate::problem::{Failure, json};
 use crate::settings::log_filter;
 
 /// The filter of the log. A process has one log, also if it runs several nodes.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
-
-/// The format of the program's log.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
-pub enum LogFormat {
-    /// Lines for people.
-    #[default]
-    Text,
-    /// One JSON object on each line.
-    Json,
-}
-
-impl fmt::Display for LogFormat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            LogFormat::Text => "text",
-            LogFormat::Json => "json",
-        })
-    }
-}
-
-impl FromStr for LogFormat {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<LogFormat, String> {
-        match text {
-            "text" => Ok(LogFormat::Text),
-            "json" => Ok(LogFormat::Json),
-            other => Err(format!("invalid format `{other}`; write text or json")),
-        }
-    }
-}
 
 /// Starts the log of the program on stderr. Without this call a program has no log, or its own one. A second call has no effect.
 pub fn start_log(level: &str, format: LogFormat) {

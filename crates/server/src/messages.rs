@@ -5,8 +5,8 @@ use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
 use quorate_api::proposal::Expect;
 use serde_json::{Map, Value};
 
-use crate::grpc::plain;
 use crate::problem::Failure;
+use crate::proto::plain;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Empty {}

@@ -9,8 +9,8 @@ use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
-use crate::grpc::{OBJECTS, POOL, SERVICE, Unary};
 use crate::problem::Failure;
+use crate::proto::{OBJECTS, POOL, SERVICE, Unary};
 use crate::routes::{self, Route};
 
 /// Handles a request.

@@ -12,7 +12,7 @@ use crate::access::in_force;
 use crate::app::App;
 use crate::call::Call;
 use crate::problem::{Failure, json};
-use crate::{proposals, translate};
+use crate::translate;
 
 /// `GET /v1/principals`. Tokens are not known, and their hashes are not shown.
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
@@ -101,7 +101,7 @@ async fn submit(
     call.allow(&["timeout"])?;
     let changes_key = matches!(change, AccessChange::Key { .. });
     let command = Command::Access(change);
-    proposals::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
+    translate::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
     let table = app.node.read(Registry::principals).await.map_err(|error| Failure::read(&error))?;
     app.needs_level("principals need", PRINCIPALS_LEVEL).await?;
     // Two changes at the same time could still remove the last operator. Then access.operators helps.

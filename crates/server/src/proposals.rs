@@ -1,11 +1,11 @@
 //! `POST /v1/machines/{machine}/instances/{id}/proposals`: translates the request into a command and the reply into an outcome.
 
 use axum::response::Response;
-use quorate::{ProposeError, Proposed};
+use quorate::Proposed;
 use quorate_api::access::roles_for;
 use quorate_api::header::QUORATE_SIGNATURE;
-use quorate_api::outcome::{Answer, Outcome, Rejection, RejectionCode};
-use quorate_machine::{CONTEXT_LEVEL, CheckError, Command, Proposal, Reply, Wish};
+use quorate_api::outcome::{Answer, Outcome};
+use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply, Wish};
 
 use crate::app::App;
 use crate::call::Call;
@@ -56,40 +56,4 @@ fn read(call: &Call) -> Result<Proposal, Failure> {
             r#"send {"event": "start"} or {"to": "Running"}"#,
         )
     })
-}
-
-/// Checks a command before it is proposed. An invalid command is a problem; a command that is too large is a rejection.
-pub(crate) fn check(command: &Command) -> Result<Result<(), Rejection>, Failure> {
-    match command.check() {
-        Ok(()) => Ok(Ok(())),
-        Err(CheckError::Malformed { detail }) => Err(Failure::malformed(
-            detail,
-            "names: ASCII letters, digits, `_`, `-`; ids: any text without control characters",
-        )),
-        Err(error @ CheckError::TooLarge { .. }) => {
-            Ok(Err(Rejection::new(RejectionCode::TooLarge, error.to_string())))
-        }
-    }
-}
-
-/// Translates an error of the node. Two errors are rejections, because there are codes for them; the others are problems.
-pub(crate) fn refused(error: &ProposeError, app: &App) -> Result<Rejection, Failure> {
-    match error {
-        ProposeError::KeyReused => Ok(Rejection::new(RejectionCode::KeyReused, error.to_string())),
-        ProposeError::TooLarge { .. } => Ok(Rejection::new(RejectionCode::TooLarge, error.to_string())),
-        ProposeError::NoLeader { .. }
-        | ProposeError::Overloaded
-        | ProposeError::DiskFull
-        | ProposeError::Removed
-        | ProposeError::TimedOut
-        | ProposeError::Forgotten
-        | ProposeError::SessionUnknown
-        | ProposeError::Malformed(_)
-        | ProposeError::ReplyMalformed(_)
-        | ProposeError::Stopped { .. } => {
-            let failure = Failure::propose(error);
-            app.telemetry.count_outcome(translate::problem_word(failure.code()));
-            Err(failure)
-        }
-    }
 }

@@ -1,7 +1,5 @@
 //! `POST /v1/machines/{machine}/take`: gives a worker the oldest instance in a state. If there is none, the call can wait for one.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -19,26 +17,6 @@ use crate::app::{App, now_ms};
 use crate::call::{Call, WriteHeaders};
 use crate::problem::{Failure, json};
 use crate::translate;
-
-/// The waiting calls for each machine and state. The first one of a line looks for instances, the others wait for their turn. So a new instance wakes one of them.
-#[derive(Debug, Default)]
-pub(crate) struct Lines(Mutex<HashMap<(String, String), Weak<Line>>>);
-
-/// The first call of a line holds it.
-type Line = tokio::sync::Mutex<()>;
-
-impl Lines {
-    fn of(&self, machine: &str, state: &str) -> Arc<Line> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        lines.retain(|_, line| line.strong_count() > 0);
-        let line = lines.entry((machine.to_owned(), state.to_owned())).or_default();
-        line.upgrade().unwrap_or_else(|| {
-            let new = Arc::new(Line::new(()));
-            *line = Arc::downgrade(&new);
-            new
-        })
-    }
-}
 
 /// Handles a take.
 pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {

@@ -1,13 +1,14 @@
 //! Translates types of the node and of the registry into types of the HTTP interface, where they differ.
 
-use quorate::{Step, StepKind};
+use quorate::{ProposeError, Step, StepKind};
 use quorate_api::batch::LineOutcome;
-use quorate_api::outcome::{self, Creation, ExplainStep, Outcome, Rejection};
+use quorate_api::outcome::{self, Creation, ExplainStep, Outcome, Rejection, RejectionCode};
 use quorate_api::problem::{Fate, ProblemCode};
-use quorate_machine::Reply;
+use quorate_machine::{CheckError, Command, Reply};
 use serde_json::{Map, Value};
 
 use crate::problem::Failure;
+use crate::telemetry::Telemetry;
 
 /// Parses the data in a history. It was checked before it was proposed, so this does not fail.
 pub(crate) fn read_data(text: &str) -> Result<Map<String, Value>, Failure> {
@@ -84,4 +85,40 @@ pub(crate) fn problem_word(code: ProblemCode) -> &'static str {
 pub(crate) fn strange_reply() -> Failure {
     tracing::error!("the registry answered with the reply of another command");
     Failure::internal(Fate::Applied)
+}
+
+/// Checks a command before it is proposed. An invalid command is a problem; a command that is too large is a rejection.
+pub(crate) fn check(command: &Command) -> Result<Result<(), Rejection>, Failure> {
+    match command.check() {
+        Ok(()) => Ok(Ok(())),
+        Err(CheckError::Malformed { detail }) => Err(Failure::malformed(
+            detail,
+            "names: ASCII letters, digits, `_`, `-`; ids: any text without control characters",
+        )),
+        Err(error @ CheckError::TooLarge { .. }) => {
+            Ok(Err(Rejection::new(RejectionCode::TooLarge, error.to_string())))
+        }
+    }
+}
+
+/// Translates an error of the node. Two errors are rejections, because there are codes for them; the others are problems.
+pub(crate) fn refused(error: &ProposeError, telemetry: &Telemetry) -> Result<Rejection, Failure> {
+    match error {
+        ProposeError::KeyReused => Ok(Rejection::new(RejectionCode::KeyReused, error.to_string())),
+        ProposeError::TooLarge { .. } => Ok(Rejection::new(RejectionCode::TooLarge, error.to_string())),
+        ProposeError::NoLeader { .. }
+        | ProposeError::Overloaded
+        | ProposeError::DiskFull
+        | ProposeError::Removed
+        | ProposeError::TimedOut
+        | ProposeError::Forgotten
+        | ProposeError::SessionUnknown
+        | ProposeError::Malformed(_)
+        | ProposeError::ReplyMalformed(_)
+        | ProposeError::Stopped { .. } => {
+            let failure = Failure::propose(error);
+            telemetry.count_outcome(problem_word(failure.code()));
+            Err(failure)
+        }
+    }
 }

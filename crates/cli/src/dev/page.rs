@@ -76,7 +76,7 @@ async fn part(Path(file): Path<String>) -> Response {
     console_file(&file)
 }
 
-/// Refuses a request for another host, whose page may have got the address of this one (DNS rebinding). The nodes do the same: see `admission.rs`.
+/// Refuses a request for another host, whose page may have got the address of this one (DNS rebinding). The nodes do the same: see `rules.rs`.
 async fn check_host(mut request: Request, next: Next) -> Response {
     // HTTP/2 has the host in the address of the request, HTTP/1.1 in a header.
     let host = match request.uri().authority() {

@@ -1,0 +1,88 @@
+//! The descriptor of `proto/quorate.proto` with the route of each method, and the standard gRPC services: health and reflection.
+
+use std::convert::Infallible;
+use std::sync::LazyLock;
+
+use axum::extract::Request;
+use prost_reflect::{DescriptorPool, MessageDescriptor};
+use quorate::Node;
+use quorate_machine::Registry;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+use tower::util::BoxCloneSyncService;
+
+/// The compiled `.proto` file; a test makes it.
+const DESCRIPTOR: &[u8] = include_bytes!("../proto/quorate.bin");
+/// How the paths of this service begin.
+pub(crate) const SERVICE: &str = "/quorate.v1.Quorate/";
+
+pub(crate) static POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR).expect("a test compares it with the source"));
+
+/// Fields that are objects in JSON and texts in messages.
+pub(crate) const OBJECTS: [&str; 3] = ["context", "data", "definition"];
+
+/// A method with one request and one answer.
+pub(crate) struct Unary {
+    pub(crate) input: MessageDescriptor,
+    pub(crate) output: MessageDescriptor,
+    pub(crate) route: String,
+}
+
+impl Unary {
+    pub(crate) fn find(name: &str) -> Option<Unary> {
+        let service = POOL.get_service_by_name(SERVICE.trim_matches('/'))?;
+        let method = service.methods().find(|method| method.name() == name)?;
+        let extension = POOL.get_extension_by_name("quorate.v1.route")?;
+        let options = method.options();
+        let route = options.get_extension(&extension).as_str().unwrap_or_default().to_owned();
+        Some(Unary { input: method.input(), output: method.output(), route })
+    }
+}
+
+/// A value without quotes.
+pub(crate) fn plain(value: Option<Value>) -> String {
+    match value {
+        None | Some(Value::Null) => String::new(),
+        Some(Value::String(text)) => text,
+        Some(other) => other.to_string(),
+    }
+}
+
+/// A service of a library.
+type Other = BoxCloneSyncService<Request, axum::http::Response<tonic::body::Body>, Infallible>;
+
+/// The services that every gRPC server has.
+#[derive(Clone)]
+pub(crate) struct Others {
+    pub(crate) health: Other,
+    pub(crate) reflection: Other,
+}
+
+impl Others {
+    /// Starts a task that tells the health of the node.
+    pub(crate) fn start(node: Node<Registry>, stopping: CancellationToken) -> Others {
+        let (reporter, health) = tonic_health::server::health_reporter();
+        tokio::spawn(stopping.run_until_cancelled_owned(async move {
+            loop {
+                let serves = node.inspect(|status| status.leader != 0 && !status.removed);
+                let status = match serves {
+                    true => tonic_health::ServingStatus::Serving,
+                    false => tonic_health::ServingStatus::NotServing,
+                };
+                for service in ["", SERVICE.trim_matches('/')] {
+                    reporter.set_service_status(service, status).await;
+                }
+                let changed = node.wait(|status| (status.leader != 0 && !status.removed) != serves);
+                if changed.await.is_err() {
+                    return;
+                }
+            }
+        }));
+        let reflection = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(DESCRIPTOR)
+            .build_v1()
+            .expect("a test compares the descriptor with its source");
+        Others { health: BoxCloneSyncService::new(health), reflection: BoxCloneSyncService::new(reflection) }
+    }
+}

@@ -1,6 +1,7 @@
 //! Tidy: the rules of docs/style.md that neither the compiler nor clippy checks. Each message says how to solve the problem. A file that has
 //! to break a rule has an exemption with a reason; an exemption without a use is a finding too.
 
+mod circles;
 pub mod docs;
 mod edges;
 mod exemptions;
@@ -51,6 +52,7 @@ pub fn check(root: &Path, exemptions: &[Exemption]) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     files::check(&tree, &mut findings);
     modules::check(&tree, &mut findings);
+    circles::check(&tree, &mut findings);
     rust_rules::check(&tree, &mut findings);
     naming::check(&tree, &mut findings);
     edges::check(&tree, &mut findings);

@@ -360,3 +360,17 @@ fn a_format_document_follows_its_code() {
     write("frame.rs", "//! A frame.\nconst MAGIC: &str = \"B\";\n");
     assert!(broken(), "strings count");
 }
+
+#[test]
+fn circles_of_imports() {
+    let circle = |last: &'static str| {
+        [
+            ("crates/core/src/a.rs", "//! A.\nuse crate::b::B;\n"),
+            ("crates/core/src/b.rs", "//! B.\nuse crate::{raft, c};\n"),
+            ("crates/core/src/c.rs", "//! C.\nuse crate::d::{\n    D,\n};\n"),
+            ("crates/core/src/d.rs", last),
+        ]
+    };
+    let count = |last| findings(&circle(last), &[]).iter().filter(|finding| finding.rule == "circle").count();
+    assert_eq!([count("//! D.\nuse crate::a;\n"), count("//! D.\nuse crate::b;\n")], [1, 0]);
+}

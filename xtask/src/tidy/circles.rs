@@ -1,0 +1,54 @@
+//! At most three files of a crate import each other in a circle, so that a reader can go through the crate from the bottom to the top.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::tidy::{Finding, RustText, Tree};
+
+pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
+    let mut imports = BTreeMap::new();
+    for (file, rust) in tree.rust().filter(|(file, _)| file.path.starts_with("crates/")) {
+        let Some((folder, _)) = file.path.split_once("/src/") else { continue };
+        let files = imported(rust).into_iter().filter_map(|item| file_of(tree, folder, &item));
+        imports.insert(file.path.as_str(), files.collect::<Vec<_>>());
+    }
+    let reached: BTreeMap<_, _> = imports.keys().map(|path| (*path, reached(&imports, path))).collect();
+    for (path, below) in &reached {
+        let circle: Vec<&str> = below.iter().copied().filter(|other| reached[other].contains(path)).collect();
+        if circle.len() > CIRCLE_LEN_MAX && circle[0] == *path {
+            let files = circle.join(", ");
+            let message = format!(
+                "these files import each other; move their shared data to a file below them: {files}"
+            );
+            findings.push(Finding::new(path, 0, "circle", message));
+        }
+    }
+}
+
+/// The items of the own crate that a file imports, as in `check/calm/Calm`. Imports of tests are indented and do not count.
+fn imported(rust: &RustText) -> Vec<String> {
+    let mut items = Vec::new();
+    for rest in rust.code.split("\nuse crate::").skip(1) {
+        let import = rest.split(';').next().unwrap_or_default().replace("::", "/");
+        let (module, names) = import.split_once('{').unwrap_or((&import, ""));
+        items.extend(names.trim_end_matches('}').split(',').map(|name| format!("{module}{}", name.trim())));
+    }
+    items
+}
+
+/// The file that holds an item of the crate in `folder`.
+fn file_of<'a>(tree: &'a Tree, folder: &str, item: &str) -> Option<&'a str> {
+    let file = [".rs", "/mod.rs"].iter().find_map(|end| tree.get(&format!("{folder}/src/{item}{end}")));
+    file.map(|file| file.path.as_str()).or_else(|| file_of(tree, folder, item.rsplit_once('/')?.0))
+}
+
+/// All files that a file imports, directly or through other files.
+fn reached<'a>(imports: &BTreeMap<&str, Vec<&'a str>>, from: &'a str) -> BTreeSet<&'a str> {
+    let (mut found, mut next) = (BTreeSet::new(), vec![from]);
+    while let Some(path) = next.pop() {
+        next.extend(imports[path].iter().copied().filter(|other| found.insert(*other)));
+    }
+    found
+}
+
+/// The most files in a circle.
+const CIRCLE_LEN_MAX: usize = 3;

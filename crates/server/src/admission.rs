@@ -133,7 +133,7 @@ fn deliberate(headers: &HeaderMap) -> Result<(), Failure> {
         format!(
             "the request has {sent}: a request that changes something must say application/json, with or without a body"
         ),
-        "send the header `Content-Type: application/json` (for a definition in TOML `application/toml`)",
+        "send the header `Content-Type: application/json` (for a definition in TOML `application/toml`, for a batch `application/x-ndjson`)",
     ))
 }
 

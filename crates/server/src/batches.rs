@@ -63,8 +63,12 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
                 unread.extend_from_slice(&data);
                 false
             }
-            // The client has gone.
-            Some(Some(Err(_))) => return,
+            Some(Some(Err(_))) => {
+                let failure =
+                    Failure::malformed("the body ended early", "send the lines without an answer again");
+                intake.take([(Err(failure), connection.hold())]).await;
+                return;
+            }
             None => {
                 let what = format!("the rest of a line did not arrive within {:?}", app.timeouts.body);
                 let failure =

@@ -1,7 +1,8 @@
 //! Many proposals on one request: `POST /v1/proposals`, and the stream of the gRPC interface. Each line has an answer of its own, in the order of the lines.
 //!
 //! Lines go to the node as they arrive, so all of them share its writes. A line whose instance has another open line waits for its answer: lines of one
-//! instance are decided in their order, also if the leader changes in between.
+//! instance are decided in their order, also if the leader changes in between. If the cluster could not decide a line, the lines that wait
+//! for it are refused: otherwise they would overtake its retry.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -62,7 +63,7 @@ struct Lanes {
 
 /// The open lines of one instance. Only the first line was sent to the node.
 struct Lane {
-    /// `None` while [`Answers`] waits for this line.
+    /// `None` while [`Answers`] waits for this line, and if the line before it was not decided.
     first: Option<Sent>,
     later: VecDeque<CheckedLine>,
 }
@@ -169,12 +170,12 @@ impl Lanes {
         }
     }
 
-    /// The first line of a lane has its answer. Sends the next line.
-    fn advance(&self, lane: u64) {
+    /// The first line of a lane has its answer. Sends the next line, if the first one was decided.
+    fn advance(&self, lane: u64, is_decided: bool) {
         let mut open = self.open();
         let Entry::Occupied(mut lane) = open.entry(lane) else { unreachable!("each open line has a lane") };
         match lane.get_mut().later.pop_front() {
-            Some(line) => lane.get_mut().first = Some(self.send(line)),
+            Some(line) => lane.get_mut().first = is_decided.then(|| self.send(line)),
             None => drop(lane.remove()),
         }
     }
@@ -200,7 +201,18 @@ impl Answers {
                 Slot::Answered(answer) => return Some(*answer),
                 Slot::Open(lane, held) => {
                     let sent = self.lanes.open().get_mut(&lane).and_then(|lane| lane.first.take());
-                    self.current.insert((lane, sent.expect("the oldest line is the first of its lane"), held))
+                    let Some(sent) = sent else {
+                        self.lanes.advance(lane, false);
+                        let what =
+                            "this line was not sent, because an earlier line of its instance has no outcome";
+                        let failure = Failure::new(
+                            ProblemCode::NotReady,
+                            what,
+                            "send both lines again, in their order",
+                        );
+                        return Some(BatchAnswer::Problem(failure.into_problem()));
+                    };
+                    self.current.insert((lane, sent, held))
                 }
             },
         };
@@ -208,7 +220,14 @@ impl Answers {
             Ok(pending) => pending.answer().await,
             Err(error) => Err(error.clone()),
         };
-        self.lanes.advance(*lane);
+        let is_open = matches!(
+            proposed,
+            Err(ProposeError::NoLeader { .. }
+                | ProposeError::Overloaded
+                | ProposeError::DiskFull
+                | ProposeError::TimedOut)
+        );
+        self.lanes.advance(*lane, !is_open);
         self.current = None;
         Some(answer(&self.lanes.app, proposed))
     }

@@ -53,7 +53,7 @@ pub(crate) fn command(caller: Option<&Arc<Caller>>, step: TransactionStep) -> Re
     match Proposal::read(machine, id, propose).filter(|_| context.is_none()) {
         Some(proposal) => Ok(Command::Propose(Proposal { roles, ..proposal })),
         None => Err(Failure::malformed(
-            "a proposal names an event or a target state, and has no `context`",
+            "a proposal names either an event or a target state, not both, and has no `context`",
             r#"write {"machine":"job","id":"1","event":"start"}"#,
         )),
     }

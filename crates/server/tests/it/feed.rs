@@ -327,3 +327,18 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     assert_eq!(json!(words), json!(["created", "too_large", "too_large", "created"]));
     cluster.stop().await;
 }
+
+/// After a line had timed out, the next lines of its instance were sent. So they overtook its retry.
+#[tokio::test]
+async fn no_line_overtakes_an_undecided_line_of_its_instance() {
+    let mut cluster = Cluster::three().await;
+    for server in cluster.servers.split_off(1) {
+        server.shutdown_with_all().await;
+    }
+    let lines = ["a", "a", "b", "a"].map(|id| json!({ "machine": "lifecycle", "id": id }).to_string());
+    let ask = get("/v1/proposals?timeout=2s").method("POST").header("content-type", "application/x-ndjson");
+    let told = answers(cluster.address(), ask.body(lines.join("\n"))).await;
+    let is_unsent = |told: &Value| told["code"] == "not_ready" && told["fate"] == "not_accepted";
+    assert_eq!(told.iter().map(is_unsent).collect::<Vec<_>>(), [false, true, false, true], "{told:?}");
+    cluster.stop().await;
+}

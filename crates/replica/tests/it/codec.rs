@@ -79,6 +79,8 @@ fn answers() -> Vec<ForwardAnswer> {
         ProposeError::ReplyMalformed("why".into()),
         ProposeError::Stopped { sent: true },
         ProposeError::Stopped { sent: false },
+        ProposeError::DiskFull,
+        ProposeError::Removed,
     ];
     let mut answers = vec![
         ForwardAnswer::NotLeader,
@@ -204,6 +206,19 @@ fn every_message_comes_back() {
         let (kind, body) = peer_codec::encode(&message);
         assert_eq!(peer_codec::decode(kind, body), Ok(message));
     }
+}
+
+/// Nodes of two versions form a cluster during an upgrade. A round trip does not notice a change of both the encoder and the decoder.
+#[test]
+fn the_bytes_of_messages_never_change() {
+    let frames = messages().into_iter().map(|message| peer_codec::encode(&message));
+    let bytes: Vec<u8> = frames.flat_map(|(kind, body)| [kind].into_iter().chain(body)).collect();
+    let checksum = bytes.iter().fold(0u64, |sum, byte| sum.wrapping_mul(257).wrapping_add(u64::from(*byte)));
+    assert_eq!(
+        (bytes.len(), checksum),
+        (1_591, 0x4955_e1ed_c91b_3bc9),
+        "only a new example may change these numbers"
+    );
 }
 
 #[test]

@@ -6,7 +6,6 @@ use quorate_core::level::Level;
 use quorate_core::membership::{Change, ClusterRefusal};
 use quorate_core::message::Envelope;
 use quorate_core::snapshot::SnapshotName;
-use quorate_core::types::Index;
 
 use crate::cluster::{ClusterError, ClusterRequest};
 use crate::divergence::StateMark;
@@ -15,7 +14,7 @@ use crate::error::ProposeError;
 use crate::explain::{Step, StepKind};
 use crate::peer_message::{ForwardAnswer, PeerMessage};
 use crate::state_machine::DecodeError;
-use crate::wire::{Reader, Wire, Writer};
+use crate::wire::{Reader, Wire, Writer, wire};
 
 /// Encodes a message. Returns the kind of the frame and its body.
 pub fn encode(message: &PeerMessage) -> (u8, Bytes) {
@@ -44,10 +43,7 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
         6 => PeerMessage::StatusRequest { ticket: from.take()? },
         7 => PeerMessage::StatusReply { ticket: from.take()?, status: from.rest() },
         8 => PeerMessage::SnapshotAsk { last: from.take()?, piece: from.take()? },
-        9 => {
-            let name = SnapshotName { last: from.take()?, bytes: from.take()?, check: from.number()? };
-            PeerMessage::SnapshotPiece { name, piece: from.take()?, bytes: from.rest() }
-        }
+        9 => PeerMessage::SnapshotPiece { name: from.take()?, piece: from.take()?, bytes: from.rest() },
         10 => PeerMessage::SnapshotGone { last: from.take()? },
         11 => PeerMessage::SnapshotFetching { last: from.take()? },
         12 => PeerMessage::StateMarks { marks: from.take()? },
@@ -76,56 +72,14 @@ impl PeerMessage {
             PeerMessage::StatusRequest { ticket } => out.variant(6).put(ticket),
             PeerMessage::StatusReply { ticket, status } => out.variant(7).put(ticket).rest(status),
             PeerMessage::SnapshotAsk { last, piece } => out.variant(8).put(last).put(piece),
-            PeerMessage::SnapshotPiece { name, piece, bytes } => out
-                .variant(9)
-                .put(&name.last)
-                .put(&name.bytes)
-                .put(&u64::from(name.check))
-                .put(piece)
-                .rest(bytes),
+            PeerMessage::SnapshotPiece { name, piece, bytes } => {
+                out.variant(9).put(name).put(piece).rest(bytes)
+            }
             PeerMessage::SnapshotGone { last } => out.variant(10).put(last),
             PeerMessage::SnapshotFetching { last } => out.variant(11).put(last),
             PeerMessage::StateMarks { marks } => out.variant(12).put(marks),
             PeerMessage::Introduction { members } => out.variant(13).put(members),
         };
-    }
-}
-
-/// The error for the number of a variant that does not exist.
-fn unknown<T>(what: &str) -> Result<T, DecodeError> {
-    Err(DecodeError::new(format!("{what} of an unknown kind")))
-}
-
-impl Wire for StateMark {
-    fn put(&self, out: &mut Writer) {
-        out.put(&self.index.0).put(&self.hash);
-    }
-
-    fn take(from: &mut Reader) -> Result<StateMark, DecodeError> {
-        Ok(StateMark { index: Index(from.take()?), hash: from.take()? })
-    }
-}
-
-impl Wire for ForwardAnswer {
-    fn put(&self, out: &mut Writer) {
-        match self {
-            ForwardAnswer::Answered(Answered { outcome, trace }) => out.variant(0).put(outcome).put(trace),
-            ForwardAnswer::ReadIndex { index, time_ms } => out.variant(1).put(&index.0).put(time_ms),
-            ForwardAnswer::Cluster(result) => out.variant(2).put(result),
-            ForwardAnswer::NotLeader => out.variant(3),
-            ForwardAnswer::Overloaded => out.variant(4),
-        };
-    }
-
-    fn take(from: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
-        Ok(match from.variant()? {
-            0 => ForwardAnswer::Answered(Answered { outcome: from.take()?, trace: from.take()? }),
-            1 => ForwardAnswer::ReadIndex { index: Index(from.take()?), time_ms: from.take()? },
-            2 => ForwardAnswer::Cluster(from.take()?),
-            3 => ForwardAnswer::NotLeader,
-            4 => ForwardAnswer::Overloaded,
-            _ => return unknown("an answer"),
-        })
     }
 }
 
@@ -139,197 +93,84 @@ impl ProposeError {
     }
 }
 
-impl Wire for ProposeError {
-    fn put(&self, out: &mut Writer) {
-        match self {
-            ProposeError::NoLeader { leader } => out.variant(0).put(leader),
-            ProposeError::Overloaded => out.variant(1),
-            ProposeError::TooLarge { bytes, bytes_max } => {
-                out.variant(2).put(&(*bytes as u64)).put(&(*bytes_max as u64))
-            }
-            ProposeError::TimedOut => out.variant(3),
-            ProposeError::Forgotten => out.variant(4),
-            ProposeError::SessionUnknown => out.variant(5),
-            ProposeError::KeyReused => out.variant(6),
-            ProposeError::Malformed(why) => out.variant(7).put(why),
-            ProposeError::Stopped { sent } => out.variant(8).put(sent),
-            ProposeError::ReplyMalformed(why) => out.variant(9).put(why),
-            ProposeError::DiskFull => out.variant(10),
-            ProposeError::Removed => out.variant(11),
-        };
-    }
+wire! { struct StateMark { index, hash } }
+wire! { struct SnapshotName { last, bytes, check } }
+wire! { struct Level { engine, machine } }
+wire! { struct Answered { outcome, trace } }
+wire! { struct Step { node, at_us, what } }
 
-    fn take(from: &mut Reader) -> Result<ProposeError, DecodeError> {
-        Ok(match from.variant()? {
-            0 => ProposeError::NoLeader { leader: from.take()? },
-            1 => ProposeError::Overloaded,
-            2 => ProposeError::TooLarge { bytes: from.number()?, bytes_max: from.number()? },
-            3 => ProposeError::TimedOut,
-            4 => ProposeError::Forgotten,
-            5 => ProposeError::SessionUnknown,
-            6 => ProposeError::KeyReused,
-            7 => ProposeError::Malformed(from.take()?),
-            8 => ProposeError::Stopped { sent: from.take()? },
-            9 => ProposeError::ReplyMalformed(from.take()?),
-            10 => ProposeError::DiskFull,
-            11 => ProposeError::Removed,
-            _ => return unknown("an error"),
-        })
-    }
-}
+wire! { enum StepKind {
+    0 => Accepted,
+    1 => Forwarded { leader },
+    2 => Appended { entry },
+    3 => Acknowledged { by },
+    4 => Committed,
+    5 => Applied,
+} }
 
-impl Wire for Step {
-    fn put(&self, out: &mut Writer) {
-        out.put(&self.node).put(&self.at_us);
-        match &self.what {
-            StepKind::Accepted => out.variant(0),
-            StepKind::Forwarded { leader } => out.variant(1).put(leader),
-            StepKind::Appended { entry } => out.variant(2).put(entry),
-            StepKind::Acknowledged { by } => out.variant(3).put(by),
-            StepKind::Committed => out.variant(4),
-            StepKind::Applied => out.variant(5),
-        };
-    }
+wire! { enum ForwardAnswer {
+    0 => Answered(answered),
+    1 => ReadIndex { index, time_ms },
+    2 => Cluster(result),
+    3 => NotLeader,
+    4 => Overloaded,
+} }
 
-    fn take(from: &mut Reader) -> Result<Step, DecodeError> {
-        let (node, at_us) = from.take()?;
-        let what = match from.variant()? {
-            0 => StepKind::Accepted,
-            1 => StepKind::Forwarded { leader: from.take()? },
-            2 => StepKind::Appended { entry: from.take()? },
-            3 => StepKind::Acknowledged { by: from.take()? },
-            4 => StepKind::Committed,
-            5 => StepKind::Applied,
-            _ => return unknown("a step"),
-        };
-        Ok(Step { node, at_us, what })
-    }
-}
+wire! { enum ProposeError {
+    0 => NoLeader { leader },
+    1 => Overloaded,
+    2 => TooLarge { bytes, bytes_max },
+    3 => TimedOut,
+    4 => Forgotten,
+    5 => SessionUnknown,
+    6 => KeyReused,
+    7 => Malformed(why),
+    8 => Stopped { sent },
+    9 => ReplyMalformed(why),
+    10 => DiskFull,
+    11 => Removed,
+} }
 
-impl Wire for Level {
-    fn put(&self, out: &mut Writer) {
-        out.put(&u64::from(self.engine)).put(&u64::from(self.machine));
-    }
+wire! { enum ClusterRequest {
+    0 => Transfer { to },
+    1 => Change(change),
+    2 => Join { change, level_max },
+} }
 
-    fn take(from: &mut Reader) -> Result<Level, DecodeError> {
-        Ok(Level { engine: from.number()?, machine: from.number()? })
-    }
-}
+wire! { enum Change {
+    0 => Add { node, address, voter, replaces },
+    1 => Promote { node },
+    2 => Remove { node },
+} }
 
-impl Wire for ClusterRequest {
-    fn put(&self, out: &mut Writer) {
-        match self {
-            ClusterRequest::Transfer { to } => out.variant(0).put(to),
-            ClusterRequest::Change(change) => out.variant(1).put(change),
-            ClusterRequest::Join { change, level_max } => out.variant(2).put(change).put(level_max),
-        };
-    }
+wire! { enum ClusterError {
+    0 => NoLeader { leader },
+    1 => Removed,
+    2 => Overloaded,
+    3 => Refused(refusal),
+    4 => TimedOut,
+    5 => Stopped { sent },
+} }
 
-    fn take(from: &mut Reader) -> Result<ClusterRequest, DecodeError> {
-        Ok(match from.variant()? {
-            0 => ClusterRequest::Transfer { to: from.take()? },
-            1 => ClusterRequest::Change(from.take()?),
-            2 => ClusterRequest::Join { change: from.take()?, level_max: from.take()? },
-            _ => return unknown("a request for the cluster"),
-        })
-    }
-}
-
-impl Wire for Change {
-    fn put(&self, out: &mut Writer) {
-        match self {
-            Change::Add { node, address, voter, replaces } => {
-                out.variant(0).put(node).put(address).put(voter).put(replaces)
-            }
-            Change::Promote { node } => out.variant(1).put(node),
-            Change::Remove { node } => out.variant(2).put(node),
-        };
-    }
-
-    fn take(from: &mut Reader) -> Result<Change, DecodeError> {
-        Ok(match from.variant()? {
-            0 => {
-                let (node, address) = from.take()?;
-                Change::Add { node, address, voter: from.take()?, replaces: from.take()? }
-            }
-            1 => Change::Promote { node: from.take()? },
-            2 => Change::Remove { node: from.take()? },
-            _ => return unknown("a change"),
-        })
-    }
-}
-
-impl Wire for ClusterError {
-    fn put(&self, out: &mut Writer) {
-        match self {
-            ClusterError::NoLeader { leader } => out.variant(0).put(leader),
-            ClusterError::Removed => out.variant(1),
-            ClusterError::Overloaded => out.variant(2),
-            ClusterError::Refused(refusal) => out.variant(3).put(refusal),
-            ClusterError::TimedOut => out.variant(4),
-            ClusterError::Stopped { sent } => out.variant(5).put(sent),
-        };
-    }
-
-    fn take(from: &mut Reader) -> Result<ClusterError, DecodeError> {
-        Ok(match from.variant()? {
-            0 => ClusterError::NoLeader { leader: from.take()? },
-            1 => ClusterError::Removed,
-            2 => ClusterError::Overloaded,
-            3 => ClusterError::Refused(from.take()?),
-            4 => ClusterError::TimedOut,
-            5 => ClusterError::Stopped { sent: from.take()? },
-            _ => return unknown("an error"),
-        })
-    }
-}
-
-impl Wire for ClusterRefusal {
-    fn put(&self, out: &mut Writer) {
-        match self {
-            ClusterRefusal::NotLeader { leader } => out.variant(0).put(leader),
-            ClusterRefusal::NotYet => out.variant(1),
-            ClusterRefusal::UnderWay => out.variant(2),
-            ClusterRefusal::IdInvalid => out.variant(3),
-            ClusterRefusal::IdUsed { node, next } => out.variant(4).put(node).put(next),
-            ClusterRefusal::AlreadyMember(node) => out.variant(5).put(node),
-            ClusterRefusal::AddressUsed { by } => out.variant(6).put(by),
-            ClusterRefusal::AddressInvalid => out.variant(7),
-            ClusterRefusal::NotMember(node) => out.variant(8).put(node),
-            ClusterRefusal::LastVoter => out.variant(9),
-            ClusterRefusal::TooMany => out.variant(10),
-            ClusterRefusal::NoQuorum { silent } => out.variant(11).put(silent),
-            ClusterRefusal::LevelTooLow { level, level_max } => out.variant(12).put(level).put(level_max),
-            ClusterRefusal::NotVoter(node) => out.variant(13).put(node),
-            ClusterRefusal::TransferUnderWay { to } => out.variant(14).put(to),
-            ClusterRefusal::NobodyElse => out.variant(15),
-            ClusterRefusal::NotTakenOver { to } => out.variant(16).put(to),
-        };
-    }
-
-    fn take(from: &mut Reader) -> Result<ClusterRefusal, DecodeError> {
-        Ok(match from.variant()? {
-            0 => ClusterRefusal::NotLeader { leader: from.take()? },
-            1 => ClusterRefusal::NotYet,
-            2 => ClusterRefusal::UnderWay,
-            3 => ClusterRefusal::IdInvalid,
-            4 => ClusterRefusal::IdUsed { node: from.take()?, next: from.take()? },
-            5 => ClusterRefusal::AlreadyMember(from.take()?),
-            6 => ClusterRefusal::AddressUsed { by: from.take()? },
-            7 => ClusterRefusal::AddressInvalid,
-            8 => ClusterRefusal::NotMember(from.take()?),
-            9 => ClusterRefusal::LastVoter,
-            10 => ClusterRefusal::TooMany,
-            11 => ClusterRefusal::NoQuorum { silent: from.take()? },
-            12 => ClusterRefusal::LevelTooLow { level: from.take()?, level_max: from.take()? },
-            13 => ClusterRefusal::NotVoter(from.take()?),
-            14 => ClusterRefusal::TransferUnderWay { to: from.take()? },
-            15 => ClusterRefusal::NobodyElse,
-            16 => ClusterRefusal::NotTakenOver { to: from.take()? },
-            _ => return unknown("a refusal"),
-        })
-    }
-}
+wire! { enum ClusterRefusal {
+    0 => NotLeader { leader },
+    1 => NotYet,
+    2 => UnderWay,
+    3 => IdInvalid,
+    4 => IdUsed { node, next },
+    5 => AlreadyMember(node),
+    6 => AddressUsed { by },
+    7 => AddressInvalid,
+    8 => NotMember(node),
+    9 => LastVoter,
+    10 => TooMany,
+    11 => NoQuorum { silent },
+    12 => LevelTooLow { level, level_max },
+    13 => NotVoter(node),
+    14 => TransferUnderWay { to },
+    15 => NobodyElse,
+    16 => NotTakenOver { to },
+} }
 
 /// The first size of the buffer for most messages, in bytes.
 const BODY_BYTES_ORDINARY: usize = 192;

@@ -46,11 +46,6 @@ impl Reader {
         T::take(self)
     }
 
-    /// A number of a smaller type.
-    pub(crate) fn number<T: TryFrom<u64>>(&mut self) -> Result<T, DecodeError> {
-        T::try_from(self.take()?).map_err(|_| DecodeError::new("a number above its limit"))
-    }
-
     /// The number of a variant.
     pub(crate) fn variant(&mut self) -> Result<u8, DecodeError> {
         self.0.try_get_u8().map_err(|_| DecodeError::new("the bytes end too early"))
@@ -62,13 +57,64 @@ impl Reader {
     }
 }
 
-impl Wire for u64 {
+/// Implements [`Wire`] from one table, so that the encoder and the decoder cannot disagree (ADR 35). Fields are encoded in the order of the
+/// table. The compiler refuses a table that lacks a field or a variant.
+macro_rules! wire {
+    (enum $type:ident { $($number:literal => $variant:ident $({ $($field:ident),* })? $(($value:ident))?,)* }) => {
+        impl Wire for $type {
+            fn put(&self, out: &mut Writer) {
+                match self {
+                    $($type::$variant $({ $($field),* })? $(($value))? => {
+                        out.variant($number) $($(.put($field))*)? $(.put($value))?;
+                    })*
+                }
+            }
+
+            fn take(from: &mut Reader) -> Result<$type, DecodeError> {
+                match from.variant()? {
+                    $($number => {
+                        $(let $value = from.take()?;)?
+                        Ok($type::$variant $({ $($field: from.take()?),* })? $(($value))?)
+                    })*
+                    other => Err(DecodeError::new(format!("{} has no variant {other}", stringify!($type)))),
+                }
+            }
+        }
+    };
+    (struct $type:ident { $($field:tt),* }) => {
+        impl Wire for $type {
+            fn put(&self, out: &mut Writer) {
+                out $(.put(&self.$field))*;
+            }
+
+            fn take(from: &mut Reader) -> Result<$type, DecodeError> {
+                Ok($type { $($field: from.take()?),* })
+            }
+        }
+    };
+}
+pub(crate) use wire;
+
+wire! { struct Ticket { 0 } }
+wire! { struct Term { 0 } }
+wire! { struct Index { 0 } }
+wire! { struct EntryId { term, index } }
+
+/// An unsigned integer. It has eight bytes in a message, even if its type is smaller.
+trait Number: Copy + TryFrom<u64> + TryInto<u64> {}
+impl Number for u16 {}
+impl Number for u32 {}
+impl Number for u64 {}
+impl Number for usize {}
+
+impl<T: Number> Wire for T {
     fn put(&self, out: &mut Writer) {
-        out.0.put_u64_le(*self);
+        out.0.put_u64_le((*self).try_into().unwrap_or(u64::MAX));
     }
 
-    fn take(from: &mut Reader) -> Result<u64, DecodeError> {
-        from.0.try_get_u64_le().map_err(|_| DecodeError::new("the bytes end too early"))
+    fn take(from: &mut Reader) -> Result<T, DecodeError> {
+        let number = from.0.try_get_u64_le().map_err(|_| DecodeError::new("the bytes end too early"))?;
+        T::try_from(number).map_err(|_| DecodeError::new("a number above its limit"))
     }
 }
 
@@ -88,11 +134,11 @@ impl Wire for bool {
 
 impl Wire for Bytes {
     fn put(&self, out: &mut Writer) {
-        out.put(&(self.len() as u64)).rest(self);
+        out.put(&self.len()).rest(self);
     }
 
     fn take(from: &mut Reader) -> Result<Bytes, DecodeError> {
-        let len: usize = from.number()?;
+        let len: usize = from.take()?;
         if len > from.0.len() {
             return Err(DecodeError::new("the bytes end too early"));
         }
@@ -102,7 +148,7 @@ impl Wire for Bytes {
 
 impl Wire for String {
     fn put(&self, out: &mut Writer) {
-        out.put(&(self.len() as u64)).rest(self.as_bytes());
+        out.put(&self.len()).rest(self.as_bytes());
     }
 
     fn take(from: &mut Reader) -> Result<String, DecodeError> {
@@ -121,26 +167,6 @@ impl Wire for NodeId {
     }
 }
 
-impl Wire for Ticket {
-    fn put(&self, out: &mut Writer) {
-        out.put(&self.0);
-    }
-
-    fn take(from: &mut Reader) -> Result<Ticket, DecodeError> {
-        Ok(Ticket(from.take()?))
-    }
-}
-
-impl Wire for EntryId {
-    fn put(&self, out: &mut Writer) {
-        out.put(&self.term.0).put(&self.index.0);
-    }
-
-    fn take(from: &mut Reader) -> Result<EntryId, DecodeError> {
-        Ok(EntryId { term: Term(from.take()?), index: Index(from.take()?) })
-    }
-}
-
 impl<T: Wire> Wire for Option<T> {
     fn put(&self, out: &mut Writer) {
         out.put(&self.is_some());
@@ -154,12 +180,12 @@ impl<T: Wire> Wire for Option<T> {
 
 impl<T: Wire> Wire for Vec<T> {
     fn put(&self, out: &mut Writer) {
-        out.put(&(self.len() as u64));
+        out.put(&self.len());
         self.iter().for_each(|item| item.put(out));
     }
 
     fn take(from: &mut Reader) -> Result<Vec<T>, DecodeError> {
-        let len: usize = from.number()?;
+        let len: usize = from.take()?;
         // Each item has at least eight bytes. So no memory is allocated for items that cannot follow.
         let mut items = Vec::with_capacity(len.min(from.0.len() / 8));
         for _ in 0..len {

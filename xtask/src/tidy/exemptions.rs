@@ -25,6 +25,11 @@ pub const EXEMPTIONS: &[Exemption] = &[
         path: "crates/sim/src/main.rs",
         reason: "it stops after the minutes that it was given and dates a failing run; no run sees these clocks",
     },
+    Exemption {
+        rule: "macro",
+        path: "crates/replica/src/wire.rs",
+        reason: "one table gives the encoder and the decoder of a type (ADR 35)",
+    },
 ];
 
 /// The findings without an exemption, and one for each exemption without a use.

@@ -397,11 +397,13 @@ impl Log {
     /// that this node becomes the leader. Memory that is freed early is still in the processor's cache when the next entries use it.
     pub(crate) fn evict(&mut self, applied: Index, replicated: Index) {
         let bound = applied.min(self.persisted);
-        let few = self.window_bytes_max.min(REPLICATED_BYTES_MAX);
-        // The last applied entry stays: `claims.rs` compares the time of the next entry with it.
-        let unneeded = replicated.min(applied);
-        let limit = |log: &Log| if log.window_first() < unneeded { few } else { log.window_bytes_max };
-        while self.window_bytes > limit(self) && self.window_first() <= bound {
+        while self.window_bytes > self.window_bytes_max && self.window_first() <= bound {
+            self.forget_first();
+        }
+        let bound = if planted::is(Bug::ReplicatedEvictedUnsynced) { replicated } else { bound };
+        let bound = if planted::is(Bug::NeededEntriesEvicted) { bound } else { bound.min(replicated) };
+        // The entry at `bound` stays: `claims.rs` compares the time of the next entry with it.
+        while self.window_bytes > self.window_bytes_max / REPLICATED_DIVISOR && self.window_first() < bound {
             self.forget_first();
         }
     }
@@ -453,7 +455,7 @@ impl Entry {
     }
 }
 
-/// Entries that no peer needs stay only while the window is at most this large, in bytes.
-const REPLICATED_BYTES_MAX: usize = 2 << 20;
+/// Entries that no peer needs may fill 1/32 of the window: 2 MiB by default.
+const REPLICATED_DIVISOR: usize = 32;
 /// The memory of an entry besides its payload: the struct itself and its share of a buffer.
 const ENTRY_OVERHEAD_BYTES: usize = 64;

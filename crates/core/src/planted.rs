@@ -193,6 +193,10 @@ pub enum Bug {
     InflightBytesUnbounded,
     /// A node takes proposals without a limit for those that wait for an answer.
     PendingBytesUnbounded,
+    /// A leader drops entries from memory as soon as all peers hold them, before it has persisted and applied them.
+    ReplicatedEvictedUnsynced,
+    /// A leader drops entries that a peer still needs from memory, although the window is not full.
+    NeededEntriesEvicted,
     /// The state machine is woken by each wake entry, also by one that comes too early or twice.
     WokenWithoutTimer,
     /// A leader appends forwarded commands without checking them.

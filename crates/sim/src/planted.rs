@@ -121,6 +121,8 @@ const BUGS: &[(Bug, Shows)] = &[
     (Bug::UncommittedBytesUnbounded, Shows::InRuns),
     (Bug::InflightBytesUnbounded, Shows::InRuns),
     (Bug::PendingBytesUnbounded, Shows::InRuns),
+    (Bug::ReplicatedEvictedUnsynced, Shows::InRuns),
+    (Bug::NeededEntriesEvicted, Shows::InScripts),
     (Bug::WokenWithoutTimer, Shows::InRuns),
     (Bug::ForwardedCommandsUnchecked, Shows::InRuns),
     (Bug::TermOfAnyHeight, Shows::InRuns),

@@ -1,4 +1,4 @@
-//! Chromium without a window, driven over a pipe (the Chrome DevTools Protocol). *Knows nothing of* the pages.
+//! Headless Chromium, driven over a pipe (the Chrome DevTools Protocol). *Knows nothing of* the pages.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
@@ -87,14 +87,14 @@ impl Browser {
     /// # Errors
     /// If the browser has ended.
     pub fn open(&mut self, address: &str) -> Result<()> {
-        // Only the fragment may differ from the page before, which loads nothing.
+        // Does not wait for a load event: if only the fragment of the URL changes, the browser loads nothing.
         self.call("Page.navigate", &json!({"url": address})).map(drop)
     }
 
-    /// The value of an expression in the page.
+    /// Evaluates a JavaScript expression in the page.
     ///
     /// # Errors
-    /// If it fails there.
+    /// If the expression throws an exception.
     pub fn value(&mut self, expression: &str) -> Result<Value> {
         let parameters = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
         let told = self.call("Runtime.evaluate", &parameters)?;
@@ -105,7 +105,7 @@ impl Browser {
     /// Waits until an expression in the page is true, and returns its value.
     ///
     /// # Errors
-    /// If it is not within [`BOUND`]. The error has the text of the page.
+    /// If the expression is not true within [`BOUND`]. The error has the text of the page.
     pub fn wait(&mut self, expression: &str) -> Result<Value> {
         let begin = Instant::now();
         while begin.elapsed() < BOUND {
@@ -123,7 +123,7 @@ impl Browser {
     /// Waits for an element that is shown, and clicks on it as a user does.
     ///
     /// # Errors
-    /// If there is none, or another element covers it.
+    /// If no such element appears, or another element covers it.
     pub fn click(&mut self, selector: &str) -> Result<()> {
         let found = format!("document.querySelector({})", json!(selector));
         self.wait(&format!("{found}?.checkVisibility() ?? false"))?;
@@ -178,7 +178,7 @@ impl Browser {
         self.call("Emulation.setEmulatedMedia", &features).map(drop)
     }
 
-    /// Writes a picture of the page to a PNG file.
+    /// Writes a screenshot of the page to a PNG file.
     ///
     /// # Errors
     /// If the file cannot be written.

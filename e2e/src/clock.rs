@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::fault::NotPermitted;
 
-/// Where the library may be: in one of these folders, in a folder `faketime` or below the folder of the processor architecture.
+/// The folders that are searched for libfaketime, in `faketime/` and in `ARCHITECTURE/faketime/`.
 const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
 /// The wall clocks of some nodes.
@@ -40,13 +40,13 @@ impl Clocks {
     /// # Errors
     /// If the file cannot be written.
     pub fn set(&self, node: usize, hours: i32) -> Result<()> {
-        // Renamed, so that the library never reads half of it.
+        // The file is replaced by a rename, so that libfaketime never reads a half-written file.
         let new = self.offsets.path().join("new");
         std::fs::write(&new, format!("{hours:+}h\n"))?;
         Ok(std::fs::rename(new, self.offset(node))?)
     }
 
-    /// Gives a process the clock of this node.
+    /// Sets the environment of `command`, so that its process sees the fake clock of `node`.
     pub(crate) fn equip(&self, node: usize, command: &mut Command) -> Result<()> {
         if !self.offset(node).exists() {
             self.set(node, 0)?;

@@ -12,9 +12,9 @@ use crate::quorate;
 /// A running `quorate dev`.
 pub struct Dev {
     child: Child,
-    /// The addresses of its nodes, as the command line takes them.
+    /// The API addresses of the nodes, separated by commas.
     pub endpoints: String,
-    /// The address of its console.
+    /// The URL of the web console.
     pub console: String,
 }
 
@@ -22,7 +22,7 @@ impl Dev {
     /// Starts three nodes with their data in `dir`, and waits until they have a leader.
     ///
     /// # Errors
-    /// If it does not start.
+    /// If `quorate dev` does not start.
     pub fn start(dir: &Path, more: &[&str]) -> Result<Dev> {
         let mut command = Command::new(quorate()?);
         command.args(["dev", "--api-port", "0", "-o", "jsonl", "--data-dir"]).arg(dir).args(more);

@@ -13,9 +13,9 @@ use crate::fault::NotPermitted;
 
 /// A small file system. Dropping it unmounts it; drop the processes that use it first.
 pub struct SmallDisk {
-    /// Where it is mounted.
+    /// The mount point.
     dir: tempfile::TempDir,
-    /// The loop device, if there is one.
+    /// The image file behind the loop device; `None` for a file system in memory.
     image: Option<tempfile::NamedTempFile>,
 }
 
@@ -52,13 +52,13 @@ impl SmallDisk {
         mount().map_err(no_disk)
     }
 
-    /// Mounted so that the system writes nothing back by itself during a test.
+    /// Mounts the image with a journal commit interval of 300 s, so that ext4 does not commit by itself during a test.
     fn mount_device(&self) -> Result<()> {
         let image = self.image.as_ref().context("it has a device")?;
         run(Command::new("mount").args(["-o", "loop,commit=300"]).arg(image.path()).arg(self.dir.path()))
     }
 
-    /// The folder where it is mounted.
+    /// The mount point of the file system.
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
@@ -68,7 +68,7 @@ impl SmallDisk {
     /// would see that success.
     ///
     /// # Errors
-    /// If it has no device.
+    /// If the file system is in memory.
     pub fn power_off(&self) -> Result<()> {
         ensure!(self.image.is_some(), "memory has no power to lose");
         // EXT4_IOC_SHUTDOWN without a flush of the journal. No standard tool calls it, and safe Rust cannot.
@@ -80,11 +80,11 @@ impl SmallDisk {
     /// Restores the power: mounts the data that is on the device. No process may use the file system.
     ///
     /// # Errors
-    /// If a process uses it.
+    /// If a process uses the file system.
     pub fn power_on(&self) -> Result<()> {
         run(Command::new("umount").arg(self.dir.path()))?;
         let image = self.image.as_ref().context("it has a device")?;
-        // A test that made namespaces in the meantime has a copy of the mount. The dead file system exists until that copy is gone.
+        // Waits until the loop device is released: the mount namespace of another test may still hold a copy of the old mount.
         let begin = Instant::now();
         loop {
             let output = Command::new("losetup").arg("-j").arg(image.path()).output().context("losetup")?;
@@ -96,7 +96,7 @@ impl SmallDisk {
         }
     }
 
-    /// Takes all free space with a file that [`SmallDisk::free`] removes, also space that has become free since the last call.
+    /// Fills all free space with a file that [`SmallDisk::free`] removes. A further call fills space that has become free since.
     ///
     /// # Errors
     /// If the file cannot be created.
@@ -107,7 +107,7 @@ impl SmallDisk {
         loop {
             match filler.write(&zeros) {
                 Ok(_) => {}
-                // Some file systems promise more space than they have, and fail at the write.
+                // Some file systems accept more data than fits, so the sync may report a full disk too.
                 Err(error) if full(&error) => match filler.sync_all() {
                     Err(error) if !full(&error) => return Err(error.into()),
                     Ok(()) | Err(_) => return Ok(()),
@@ -117,10 +117,10 @@ impl SmallDisk {
         }
     }
 
-    /// Frees the space again.
+    /// Frees the space that `fill` took.
     ///
     /// # Errors
-    /// If it was not taken.
+    /// If the disk was not filled.
     pub fn free(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.filler())?)
     }
@@ -132,7 +132,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a process that is being killed may still use it. The loop device disappears with its last user.
+        // A lazy unmount, because a dying process may still use the file system. The loop device disappears with its last user.
         let mut umount = Command::new("umount");
         let _ = umount.arg("-l").arg(self.dir.path()).stderr(Stdio::null()).status();
     }

@@ -13,8 +13,8 @@ use crate::BOUND;
 #[derive(Debug)]
 pub struct NotPermitted(pub String);
 
-/// Returns the value, or `None` if the machine does not permit the fault. Then the test prints `skipped: reason` and ends; the gate counts these
-/// lines. With `E2E_NO_SKIP` the test fails instead, for machines that permit everything.
+/// Returns the value, or `None` if the machine does not permit the fault. Then the test prints `skipped: reason` and ends; the CI
+/// script counts these lines. With `E2E_NO_SKIP` the test fails instead, for machines that permit everything.
 pub fn permitted<T>(tried: Result<T, NotPermitted>) -> Option<T> {
     match tried {
         Ok(given) => Some(given),
@@ -27,7 +27,7 @@ pub fn permitted<T>(tried: Result<T, NotPermitted>) -> Option<T> {
     }
 }
 
-/// Writes a line past the test harness, which hides the output of a passed test.
+/// Writes a line directly to stderr, because the test harness hides the captured output of a passed test.
 pub(crate) fn tell_skipped(line: &str) {
     // If stderr is closed, the line is lost.
     let _ = std::io::stderr().write_all(format!("\n{line}\n").as_bytes());
@@ -61,7 +61,7 @@ pub fn pause(pid: u32) -> Result<()> {
 fn stands(pid: u32) -> Result<bool> {
     for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let Ok(stat) = std::fs::read_to_string(thread?.path().join("stat")) else { continue };
-        // The state follows the name, which is in parentheses.
+        // In the file `stat`, the state of the thread follows its name, which is in parentheses.
         let state = stat.rsplit_once(") ").context("a line of /proc/PID/task/TID/stat")?.1;
         if !state.starts_with('T') {
             return Ok(false);
@@ -107,13 +107,13 @@ impl Tracer {
         let mut said = String::new();
         while let Some(line) = lines.next() {
             if line.contains(" attached") {
-                // Read its later output, so that a full pipe never blocks it.
+                // Keeps reading the output of `strace`, so that a full pipe never blocks it.
                 std::thread::spawn(move || lines.for_each(drop));
                 return Ok(Tracer { strace });
             }
             said.push_str(&line);
         }
-        // It has closed its output: it ends.
+        // `strace` has closed its output without attaching, so it is exiting.
         let _ = strace.wait();
         Err(NotPermitted(format!("strace does not attach: {said}")))
     }
@@ -121,7 +121,7 @@ impl Tracer {
 
 impl Drop for Tracer {
     fn drop(&mut self) {
-        // It may have ended with its process. SIGTERM makes it detach before it ends; after SIGKILL it might not.
+        // `strace` may have exited with the traced process. SIGTERM makes it detach before it exits; after SIGKILL it might not.
         let _ = signal(self.strace.id(), "TERM");
         let _ = self.strace.wait();
     }

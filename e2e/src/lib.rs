@@ -25,10 +25,10 @@ use crate::clock::Clocks;
 use crate::net::Net;
 use crate::proxy::Mesh;
 
-/// The path of an existing binary `quorate`. A test that runs again inside namespaces cannot build it there, because it has no network.
+/// The environment variable with the path of a prebuilt `quorate`. Inside network namespaces a test has no network to build it.
 pub(crate) const BUILT: &str = "E2E_QUORATE";
 
-/// The binary `quorate`, of the same profile as the tests, built if it is not.
+/// The path of the binary `quorate`. Builds it first if necessary, with the same profile as the tests.
 ///
 /// # Errors
 /// If it does not build.
@@ -54,7 +54,7 @@ fn build() -> Result<PathBuf> {
     Ok(profile.join("quorate"))
 }
 
-/// A data file of this crate: incidents of a service desk, their machine, and the expected result.
+/// The path of a file in `e2e/data`, which holds sample input, machine definitions and expected results.
 pub fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(name)
 }
@@ -63,7 +63,7 @@ pub fn data(name: &str) -> PathBuf {
 pub struct Options {
     /// The number of nodes.
     pub size: usize,
-    /// The number of nodes that may join later. A network of namespaces reserves their places at the start.
+    /// The number of nodes that may join later. With `Network::Net` their namespaces are created at the start.
     pub joiners: usize,
     /// The network between the nodes.
     pub network: Network,
@@ -71,14 +71,14 @@ pub struct Options {
     pub settings: &'static str,
     /// Data folders for some nodes; the others get temporary folders.
     pub data_dirs: BTreeMap<usize, PathBuf>,
-    /// Clocks other than the system clock.
+    /// Fake wall clocks for the nodes; `None` for the system clock.
     pub clocks: Option<Clocks>,
-    /// The program that each node runs until [`Cluster::upgrade`], if not the one under test.
+    /// An older binary that each node runs until [`Cluster::upgrade`]; `None` for the binary under test.
     pub older: Option<PathBuf>,
 }
 
 impl Default for Options {
-    /// Three nodes on loopback. Every node reserves a log file at once, so these files are smaller than in a real cluster.
+    /// Three nodes on loopback, with smaller log segments than in a real cluster, because each node preallocates a segment at its start.
     fn default() -> Options {
         let network = Network::Loopback;
         Options {
@@ -99,9 +99,9 @@ const SMALL_SEGMENTS: &str = "[limits]\nsegment_bytes = \"4MiB\"\n";
 /// The network between the nodes of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Network {
-    /// Over loopback.
+    /// The nodes connect directly over loopback.
     Loopback,
-    /// Over loopback, only through a [`Mesh`].
+    /// The nodes connect through the proxies of a [`Mesh`], which can inject faults.
     Mesh,
     /// Over a [`Net`], each node in its own namespace. Only for tests that run inside namespaces.
     Net,
@@ -171,7 +171,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The addresses in the settings of a node. With a mesh each node connects to its own proxies.
+    /// Writes the settings file of a node. With a `Mesh`, the peer addresses in it are those of the node's proxies.
     fn write_config(&self, node: usize) -> Result<()> {
         let members: Vec<String> = self
             .addresses
@@ -210,7 +210,7 @@ impl Cluster {
         self.dir.path().join(format!("n{}.log", node + 1))
     }
 
-    /// Starts a node that does not run. It appends to its old log.
+    /// Starts a node that is not running. Its output is appended to that of its earlier runs.
     ///
     /// # Errors
     /// If the process cannot be started.
@@ -240,7 +240,7 @@ impl Cluster {
     /// Stops a node that runs an older program, and starts the one under test on its data.
     ///
     /// # Errors
-    /// If it does not stop in order or does not start.
+    /// If the node does not shut down cleanly or does not start.
     pub fn upgrade(&mut self, node: usize) -> Result<()> {
         self.stop(node)?;
         self.upgraded.insert(node);
@@ -282,7 +282,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts another node, which joins through the API of `through`, and waits until it is ready. It gets the next place and the next id.
+    /// Starts another node, which joins through the API of `through`, and waits until it is ready. Returns its number, counted from 0.
     ///
     /// # Errors
     /// If it does not start or does not get ready.
@@ -295,7 +295,7 @@ impl Cluster {
     /// Starts another node, which joins through the API of `through`.
     ///
     /// # Errors
-    /// If it cannot be started, or its network has no place for it.
+    /// If the node cannot be started, or the network was not set up for another node.
     pub fn begin_join(&mut self, through: usize) -> Result<usize> {
         ensure!(self.options.network != Network::Mesh, "a mesh has no wires for a node that joins");
         let node = self.addresses.len();
@@ -320,7 +320,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Removes a node from the cluster for good. Its process continues.
+    /// Removes a node from the cluster permanently. Its process continues.
     ///
     /// # Errors
     /// If the cluster refuses.
@@ -331,7 +331,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The places of all members.
+    /// The numbers (counted from 0) of all nodes that were not removed.
     pub fn members(&self) -> Vec<usize> {
         (0..self.addresses.len()).filter(|node| !self.removed.contains(node)).collect()
     }
@@ -391,7 +391,7 @@ impl Cluster {
         self.net.iter().try_for_each(Net::heal)
     }
 
-    /// The log of a node so far.
+    /// The output (stdout and stderr) of a node so far.
     ///
     /// # Errors
     /// If it was never started.
@@ -402,7 +402,7 @@ impl Cluster {
     /// Waits until the log of a node contains this text.
     ///
     /// # Errors
-    /// If it does not within [`BOUND`].
+    /// If the text does not appear within [`BOUND`].
     pub fn wait_log(&self, node: usize, text: &str) -> Result<()> {
         let begin = Instant::now();
         while !std::fs::read_to_string(self.log(node))?.contains(text) {
@@ -422,7 +422,7 @@ impl Cluster {
         Ok(child.id())
     }
 
-    /// Whether the process of a node was started, and neither killed nor seen to end.
+    /// Whether the process of a node was started, and the test has neither killed it nor waited for its exit.
     pub fn runs(&self, node: usize) -> bool {
         self.processes[node].is_some()
     }
@@ -454,7 +454,7 @@ impl Cluster {
     /// Waits until a node reports a leader that `wanted` accepts.
     ///
     /// # Errors
-    /// If it does not within [`BOUND`].
+    /// If the node reports no such leader within [`BOUND`].
     pub fn wait_leader(&self, node: usize, wanted: impl Fn(usize) -> bool) -> Result<usize> {
         let begin = Instant::now();
         while begin.elapsed() < BOUND {
@@ -481,7 +481,7 @@ impl Cluster {
         &self.addresses[node].1
     }
 
-    /// The ids of all nodes with the addresses for their peers.
+    /// The id and the peer address of each node.
     pub fn peers(&self) -> Vec<(u64, String)> {
         (1..).zip(&self.addresses).map(|(id, (peer, _))| (id, peer.clone())).collect()
     }
@@ -496,12 +496,12 @@ impl Cluster {
         Ok(value.with_context(|| format!("no metric {name}"))?.trim().parse()?)
     }
 
-    /// The addresses of all nodes, as the command line takes them.
+    /// The API addresses of all nodes, separated by commas.
     pub fn endpoints(&self) -> String {
         (0..self.addresses.len()).map(|node| self.endpoint(node)).collect::<Vec<_>>().join(",")
     }
 
-    /// The place of the leader, as reported by a running node.
+    /// The number of the leader (counted from 0), as reported by a running node.
     ///
     /// # Errors
     /// If there is no leader within [`BOUND`].
@@ -520,7 +520,7 @@ impl Cluster {
         bail!("no node leads within {BOUND:?}")
     }
 
-    /// Runs the command line with the endpoints of this cluster.
+    /// Runs the `quorate` CLI with the endpoints of this cluster.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -532,7 +532,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.processes.iter_mut().flatten() {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -545,7 +545,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Runs the command line with these endpoints.
+/// Runs the `quorate` CLI with these endpoints.
 ///
 /// # Errors
 /// If it cannot be started.
@@ -555,11 +555,11 @@ pub fn cli(endpoints: &str, args: &[&str]) -> Result<Output> {
     command.output().context("running quorate")
 }
 
-/// `count` free addresses on loopback. They stay free while a node is down: outgoing connections get ports of 127.0.0.1, and these addresses have another
-/// host, which no other test process uses.
+/// `count` free addresses on loopback. They stay free while a node is down: outgoing connections get ports of
+/// 127.0.0.1, and these addresses have a different IP address, which no other test process uses.
 ///
 /// # Errors
-/// If there are no more.
+/// If there are not enough free ports.
 pub fn free_addresses(count: usize) -> Result<Vec<String>> {
     /// The number of addresses that this process has tried.
     static TRIED: AtomicU32 = AtomicU32::new(0);
@@ -567,7 +567,7 @@ pub fn free_addresses(count: usize) -> Result<Vec<String>> {
     while free.len() < count {
         let tried = TRIED.fetch_add(1, Ordering::Relaxed);
         ensure!(tried < PORTS_LEN, "no port from {PORTS_FROM} on is free");
-        // If all processes share one host, each begins with another port.
+        // Each test process begins at a different port, in case all of them must share 127.0.0.1.
         let place = std::process::id().wrapping_mul(307).wrapping_add(tried) % PORTS_LEN;
         let address = format!("{host}:{}", PORTS_FROM + place);
         if TcpListener::bind(&address).is_ok() {
@@ -577,17 +577,17 @@ pub fn free_addresses(count: usize) -> Result<Vec<String>> {
     Ok(free)
 }
 
-/// A host for this process alone: on some systems all of 127.0.0.0/8 is this machine. On others it is 127.0.0.1, and only the ports differ from those of
-/// outgoing connections.
+/// A loopback address in 127.0.0.0/8 that only this process uses, derived from its process id. Falls back to 127.0.0.1
+/// if the system has no other loopback address.
 fn own_host() -> Ipv4Addr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let own = Ipv4Addr::new(127, 64 | high & 63, middle, low);
     if TcpListener::bind((own, 0)).is_ok() { own } else { Ipv4Addr::LOCALHOST }
 }
 
-/// The ports of the nodes: above those of well-known services, below those of outgoing connections (from 32,768 on in Linux).
+/// The first port for nodes. The ports are above those of well-known services, below those of outgoing connections (from 32,768 on in Linux).
 const PORTS_FROM: u32 = 10_000;
-/// The number of these ports.
+/// The number of ports for nodes, from `PORTS_FROM` on.
 const PORTS_LEN: u32 = 20_000;
 
 /// Whether a GET of `path` returns 200.
@@ -603,7 +603,7 @@ pub fn http_get(address: &str, path: &str) -> std::io::Result<String> {
     http_answer(http_ask(address, path)?)
 }
 
-/// Sends a GET of `path`. When this returns, the operating system of the node has received the request, also if the process is paused.
+/// Sends a GET of `path`. When this returns, the operating system of the node has received the request, even if the process is paused.
 ///
 /// # Errors
 /// If the connection is refused.

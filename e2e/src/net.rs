@@ -1,5 +1,5 @@
-//! A network in which packets can be lost: one network namespace for each node, one for the test, and a router between them. The sender of a
-//! lost packet is not told, so connections hang as behind a dead switch; on loopback they would be closed. *Knows nothing of* the content of packets.
+//! A network in which packets can be lost: one network namespace for each node, one for the test, and a router between them. The sender of a lost
+//! packet gets no error, so connections hang as behind a dead switch; on loopback they would be closed. *Knows nothing of* the content of packets.
 //!
 //! The test runs once more inside its own namespaces (network, mounts, processes), made by `unshare`. They have no connection to the outside, so
 //! tests cannot disturb each other, and they disappear with their last process. No kernel module is loaded. If the kernel has no `netem`, packets
@@ -15,16 +15,16 @@ use anyhow::{Context, Result, ensure};
 
 use crate::fault::{NotPermitted, tell_skipped};
 
-/// Set for the test that runs inside.
+/// The environment variable that is set when a test runs inside its own namespaces.
 const INSIDE: &str = "E2E_INSIDE";
-/// A test inside is killed with all its processes after this many seconds, unless more time is requested.
+/// A test inside namespaces is killed with all its processes after this many seconds. `E2E_LONG` and `E2E_STATE_MB` extend the time.
 const TEST_SECONDS_MAX: u64 = 900;
 
-/// The place of the caller.
+/// Whether the calling test runs inside or outside its own namespaces.
 pub enum Place {
-    /// Inside its own namespaces.
+    /// The test runs inside its own namespaces.
     Inside,
-    /// Outside. The test has run inside in the meantime; here are its output and its exit status.
+    /// The caller is outside the namespaces. A child process has run the test inside them, with this output and exit status.
     Outside(Output),
 }
 
@@ -40,7 +40,7 @@ pub fn enclosed(test: &str) -> Result<Place, NotPermitted> {
     let told = |error: anyhow::Error| format!("no network namespaces: {error:#}");
     let probed = PROBED.get_or_init(|| probe().map_err(told));
     probed.clone().map_err(NotPermitted)?;
-    // Built outside, where cargo can reach the network.
+    // The binary is built outside the namespaces, where cargo can reach the network.
     let built = crate::quorate().and_then(|binary| Ok((binary, unshare()?)));
     let run = built.and_then(|(binary, mut command)| {
         let own = std::env::current_exe()?;
@@ -53,7 +53,7 @@ pub fn enclosed(test: &str) -> Result<Place, NotPermitted> {
     run.map(Place::Outside).map_err(|error| NotPermitted(told(error)))
 }
 
-/// The first words of a command that runs the following words in its own namespaces. There every user is root.
+/// A command that runs a program in new namespaces, as root and with a timeout. The caller appends the program and its arguments.
 fn unshare() -> Result<Command> {
     let mut command = Command::new("timeout");
     let asked =
@@ -63,12 +63,12 @@ fn unshare() -> Result<Command> {
     if std::fs::metadata("/proc/self")?.uid() != 0 {
         command.args(["--user", "--map-root-user"]);
     }
-    // The first process inside ends with `unshare`, and all others with it.
+    // When `unshare` exits, the first process in the PID namespace is killed, and with it all other processes there.
     command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     Ok(command)
 }
 
-/// Prepares the namespaces, once for each test inside.
+/// Checks that this machine permits the namespaces, routing rules and rate limits that the tests need.
 fn probe() -> Result<()> {
     const ALL: &str = "set -e; mount -t tmpfs quorate-e2e /run; ip netns add a; ip netns add b; \
         ip link add eth0 netns a type veth peer name p1 netns b; ip -n b link set p1 up; \
@@ -78,7 +78,7 @@ fn probe() -> Result<()> {
     run(unshare()?.args(["sh", "-c", ALL])).map(drop)
 }
 
-/// The namespaces begin with copies of all mounts. Unmount the disks of other tests, so that they can end before this test.
+/// Unmounts the disks of other tests. A new mount namespace copies all mounts, and the copies would keep those disks busy.
 fn let_go_of_disks() -> Result<()> {
     let temporary = std::env::temp_dir();
     for line in std::fs::read_to_string("/proc/self/mounts")?.lines() {
@@ -86,7 +86,7 @@ fn let_go_of_disks() -> Result<()> {
         let (source, target) = words.next().zip(words.next()).context("a line of mounts")?;
         let is_disk = source.starts_with("/dev/loop") || source == "quorate-e2e";
         if is_disk && std::path::Path::new(target).starts_with(&temporary) {
-            // It may be gone already.
+            // The mount may be gone already.
             let _ = Command::new("umount").args(["-l", target]).stderr(Stdio::null()).status();
         }
     }
@@ -115,7 +115,7 @@ impl Party {
         format!("10.0.{}.2", self.number())
     }
 
-    /// The number of its subnet, and of its port at the router.
+    /// The number of the party's subnet, and of its port at the router.
     fn number(self) -> usize {
         match self {
             Party::Test => 0,
@@ -124,10 +124,10 @@ impl Party {
     }
 }
 
-/// The network of a test inside. It disappears with the namespaces.
+/// The virtual network of a test that runs inside its own namespaces. It disappears with the namespaces.
 pub struct Net {
     size: usize,
-    /// The ordered pairs whose packets are lost.
+    /// The pairs of sender and receiver whose packets the router drops.
     lost: Mutex<Vec<(Party, Party)>>,
 }
 
@@ -140,7 +140,7 @@ impl Net {
         ensure!(std::env::var_os(INSIDE).is_some(), "a network is made in namespaces of its own only");
         ensure!(size < 200, "each node has a subnet of its own");
         let_go_of_disks()?;
-        // The names of namespaces are here. Processes outside do not see this file system.
+        // `ip netns` keeps the names of namespaces in `/run`. A private file system there hides them from other tests.
         run(Command::new("mount").args(["-t", "tmpfs", "quorate-e2e", "/run"]))?;
         let nodes: Vec<Party> = (0..size).map(Party::Node).collect();
         let mut made = vec!["netns add router".to_owned()];
@@ -161,7 +161,7 @@ impl Net {
                 "link set eth0 up".to_owned(),
                 format!("route add default via 10.0.{number}.1"),
             ];
-            // The route needs no answer from the router yet.
+            // The default route can be added before the router's side of the link is set up.
             let space = format!("n{number}");
             ip((party != Party::Test).then_some(space.as_str()), &own)?;
         }
@@ -177,7 +177,7 @@ impl Net {
         (format!("{address}:7481"), format!("{address}:7480"))
     }
 
-    /// The first words of a command that runs the following words in the namespace of a node, as the same process.
+    /// A command that runs `program` in the network namespace of `node`. `nsenter` does not fork, so the child process is the program.
     pub fn command(&self, node: usize, program: &std::path::Path) -> Command {
         let space = PathBuf::from("/run/netns").join(format!("n{}", Party::Node(node).number()));
         let mut command = Command::new("nsenter");
@@ -192,7 +192,7 @@ impl Net {
     /// From now on the router drops every packet from one party to another.
     ///
     /// # Errors
-    /// If the tool fails.
+    /// If `ip` fails.
     pub fn lose(&self, from: Party, to: Party) -> Result<()> {
         let mut lost = self.lock();
         if from == to || lost.contains(&(from, to)) {
@@ -206,7 +206,7 @@ impl Net {
     /// Drops all packets from `node` to the others.
     ///
     /// # Errors
-    /// If the tool fails.
+    /// If `ip` fails.
     pub fn lose_from(&self, node: usize) -> Result<()> {
         (0..self.size).try_for_each(|other| self.lose(Party::Node(node), Party::Node(other)))
     }
@@ -214,49 +214,49 @@ impl Net {
     /// Drops all packets from the others to `node`.
     ///
     /// # Errors
-    /// If the tool fails.
+    /// If `ip` fails.
     pub fn lose_to(&self, node: usize) -> Result<()> {
         (0..self.size).try_for_each(|other| self.lose(Party::Node(other), Party::Node(node)))
     }
 
-    /// Limits all traffic to `node` to this many kilobits per second, with a queue of two packets. Packets that do not fit are lost. TCP
-    /// acknowledgements are small, so they pass longer than data.
+    /// Limits all traffic to `node` to this many kilobits per second, with a queue of two packets. Packets that do not
+    /// fit are lost. TCP acknowledgements are small, so they are lost less often than data.
     ///
     /// # Errors
-    /// If the tool fails.
+    /// If `tc` fails.
     pub fn narrow(&self, node: usize, kilobits: u32) -> Result<()> {
         let (port, rate) = (format!("p{}", Party::Node(node).number()), format!("{kilobits}kbit"));
         let queue = ["root", "tbf", "rate", &rate, "burst", "3000", "limit", "3000"];
         run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue)).map(drop)
     }
 
-    /// Limits all traffic to `node` to this many kilobits per second, with a queue of a fifth of a second, as routers have it.
+    /// Limits all traffic to `node` to this many kilobits per second, with a queue of 200 ms, like a typical router.
     ///
     /// # Errors
-    /// If the tool fails.
+    /// If `tc` fails.
     pub fn limit(&self, node: usize, kilobits: u32) -> Result<()> {
         let (port, rate) = (format!("p{}", Party::Node(node).number()), format!("{kilobits}kbit"));
         let queue = ["root", "tbf", "rate", &rate, "burst", "16000", "latency", "200ms"];
         run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue)).map(drop)
     }
 
-    /// The number of bytes that have passed the queue before `node`, packet headers included.
+    /// The number of bytes that the router has sent to `node` through its rate limit, packet headers included.
     ///
     /// # Errors
-    /// If it has no such queue.
+    /// If `tc` reports no such counter.
     pub fn sent_bytes(&self, node: usize) -> Result<u64> {
         self.counted(node, "Sent ", ' ')
     }
 
-    /// The number of packets that the queue before `node` has lost.
+    /// The number of packets to `node` that the router's rate limit has dropped.
     ///
     /// # Errors
-    /// If it has no such queue.
+    /// If `tc` reports no such counter.
     pub fn dropped(&self, node: usize) -> Result<u64> {
         self.counted(node, "dropped ", ',')
     }
 
-    /// A number in the output of the tool about the queue before `node`, between these words.
+    /// A counter of the router's queue for `node`: the number between `before` and `behind` in the output of `tc`.
     fn counted(&self, node: usize, before: &str, behind: char) -> Result<u64> {
         let port = format!("p{}", Party::Node(node).number());
         let mut command = Command::new("tc");
@@ -266,24 +266,24 @@ impl Net {
         Ok(count.with_context(|| format!("no count in: {told}"))?.parse()?)
     }
 
-    /// Ends all losses and limits.
+    /// Removes all rules that drop packets, and all rate limits.
     ///
     /// # Errors
-    /// If the tool fails.
+    /// If `ip` fails.
     pub fn heal(&self) -> Result<()> {
         let mut lost = self.lock();
         while let Some((from, to)) = lost.pop() {
             rule("del", from, to)?;
         }
         for port in (0..=self.size).map(|number| format!("p{number}")) {
-            // A port without a queue has nothing to remove.
+            // The command fails for a port without a rate limit; that error is ignored.
             let _ = run(Command::new("tc").args(["-n", "router", "qdisc", "del", "dev", &port, "root"]));
         }
         Ok(())
     }
 }
 
-/// The router drops matching packets without an answer; a rule "unreachable" would answer.
+/// Adds or deletes a `blackhole` rule: the router silently drops the packets from `from` to `to`.
 fn rule(verb: &str, from: Party, to: Party) -> Result<()> {
     let (from, to) = (from.address(), to.address());
     run(Command::new("ip").args(["-n", "router", "rule", verb, "from", &from, "to", &to, "blackhole"]))

@@ -13,27 +13,27 @@ use std::time::{Duration, Instant};
 
 /// The number of bytes of one read.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// The number of such pieces in one direction of a connection. When it is reached, the proxy stops reading from the sender, whose
-/// buffers fill as with a slow link.
+/// How many chunks the proxy buffers for one direction of a connection. At this limit the proxy stops reading from the
+/// sender, whose buffers fill as with a slow link.
 const CHUNKS_LEN_MAX: usize = 32;
 /// The time limit for a connection to the receiver; both are on this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The rule for the bytes on a wire.
+/// How the proxy treats the bytes that one node sends to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// Forwards them at once.
+    /// Forwards the bytes at once.
     Open,
-    /// Forwards them later.
+    /// Forwards the bytes with a delay and at a limited rate.
     Slow {
-        /// The delay.
+        /// The latency that is added to all bytes.
         delay: Duration,
         /// The number of bytes per second, at least 1.
         bytes_per_second: u32,
     },
-    /// Holds them back until the rule changes.
+    /// Holds the bytes back until the rule changes.
     Frozen,
-    /// Loses them. The sender is not told.
+    /// Drops the bytes. The sender gets no error.
     Cut,
 }
 
@@ -49,7 +49,7 @@ impl Rule {
     }
 }
 
-/// One direction between two nodes, for the connections of both.
+/// The path of all bytes from one node to another, no matter which of the two opened the connection.
 pub struct Wire {
     state: Mutex<State>,
     changed: Condvar,
@@ -57,7 +57,7 @@ pub struct Wire {
 
 struct State {
     rule: Rule,
-    /// The time at which the last counted byte has passed.
+    /// For the rate limit: the time at which the transmission of the previous bytes ended.
     free_at: Instant,
     lost_bytes: usize,
     connections: Vec<Weak<Connection>>,
@@ -67,13 +67,13 @@ struct State {
 struct Connection {
     dialer: TcpStream,
     listener: TcpStream,
-    /// Whether it has lost bytes.
+    /// Whether the proxy has dropped bytes of this connection.
     holed: AtomicBool,
 }
 
 impl Connection {
     fn close(&self) {
-        // It may be closed already.
+        // The connection may be closed already.
         let _ = self.dialer.shutdown(Shutdown::Both);
         let _ = self.listener.shutdown(Shutdown::Both);
     }
@@ -102,7 +102,7 @@ impl Wire {
         self.changed.notify_all();
     }
 
-    /// The number of bytes that it has lost.
+    /// The number of bytes that this wire has dropped.
     pub fn lost_bytes(&self) -> usize {
         self.lock().lost_bytes
     }
@@ -118,7 +118,7 @@ impl Wire {
         state.connections.push(Arc::downgrade(connection));
     }
 
-    /// Waits until `len` bytes that were sent at `sent` have passed. False: they are lost.
+    /// Waits until the rule of the wire lets `len` bytes pass that were sent at the time `sent`. Returns false if they are dropped.
     fn pass(&self, sent: Instant, len: usize, connection: &Connection) -> bool {
         let mut state = self.lock();
         loop {
@@ -148,7 +148,7 @@ impl Wire {
     }
 }
 
-/// Listens for one node in place of another.
+/// A TCP proxy that accepts the connections of one node and forwards them to one other node.
 struct Proxy {
     address: SocketAddr,
     ended: Arc<AtomicBool>,
@@ -223,14 +223,14 @@ fn write(mut to: TcpStream, queued: &Receiver<(Instant, Vec<u8>)>, wire: &Wire, 
 
 /// All wires between the nodes of a cluster; nodes are counted from 0.
 pub struct Mesh {
-    /// By sender, then by receiver.
+    /// The wires, indexed by sender, then by receiver.
     wires: Vec<Vec<Arc<Wire>>>,
-    /// By the connecting node, then by the other node; `None` for a node and itself.
+    /// The proxies, indexed by the connecting node, then by the called node; `None` where both are the same node.
     proxies: Vec<Vec<Option<Proxy>>>,
 }
 
 impl Mesh {
-    /// Starts proxies before these addresses, one for each connecting node.
+    /// Starts a proxy for each ordered pair of nodes. `addresses` are the peer addresses of the nodes.
     ///
     /// # Errors
     /// If no port is free, or an address is invalid.

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::verify::cargo;
 
-/// The test in crates/core/tests/it runs only the scripts whose names contain this.
+/// The environment variable that selects golden scripts: only scripts whose names contain its value are run.
 const FILTER: &str = "QUORATE_GOLDEN_FILE";
-/// If set, the test writes the new output instead of comparing it.
+/// If this environment variable is set, the golden test writes the new output instead of comparing it.
 const UPDATE: &str = "QUORATE_GOLDEN_UPDATE";
 
 /// Runs the golden scripts, all or one. With `--update` it writes their output and shows the difference. Returns whether all succeeded.

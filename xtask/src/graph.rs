@@ -29,7 +29,7 @@ pub fn print(root: &Path) -> Result<bool> {
     Ok(true)
 }
 
-/// The crates of this workspace in the manifest of a crate.
+/// The workspace crates that `package` depends on, according to its manifest.
 fn edges(tree: &Tree, package: &str) -> Vec<String> {
     let manifest = [format!("crates/{package}/Cargo.toml"), format!("{package}/Cargo.toml")];
     let manifest = manifest.iter().find_map(|path| tree.get(path));

@@ -1,4 +1,4 @@
-//! Checks the packages from outside: their licences, banned packages, packages in two versions. It works offline, with the data of cargo.
+//! Checks the third-party packages: their licences, banned packages, packages in two versions. It works offline, with the data of cargo.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-/// Licences that may be linked into a program under Apache-2.0 without a further duty except to name them.
+/// The allowed licences: a program under Apache-2.0 may link such packages, with no duty except attribution.
 const LICENCES: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -55,14 +55,14 @@ const DUPLICATES: &[(&str, &str)] = &[
     ("syn", "procedural macros are moving from 2 to 3; nothing of it is linked"),
 ];
 
-/// One package.
+/// A package of the build, as `cargo metadata` reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Package {
-    /// Its name.
+    /// The name of the package.
     pub name: String,
-    /// Its version.
+    /// The version of the package.
     pub version: String,
-    /// Its licence expression; empty if there is none.
+    /// The SPDX licence expression of the package; empty if there is none.
     pub licence: String,
 }
 
@@ -82,7 +82,7 @@ pub fn report(root: &Path) -> Result<bool> {
     Ok(faults.is_empty())
 }
 
-/// The problems of these packages, each with a way to solve it.
+/// One message with advice for each disallowed licence, banned package, duplicate version or unused exemption.
 pub fn faults(packages: &[Package]) -> Vec<String> {
     let mut faults = Vec::new();
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -121,7 +121,7 @@ pub fn faults(packages: &[Package]) -> Vec<String> {
     faults
 }
 
-/// Whether one of the alternatives needs only allowed licences. Understands `OR`, `AND`, `WITH`, `/` and parentheses.
+/// Whether an SPDX expression can be satisfied with allowed licences alone. Understands `OR`, `AND`, `WITH`, `/` and parentheses.
 fn allowed(expression: &str) -> bool {
     let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
     let tokens: Vec<&str> = spaced.split_whitespace().collect();
@@ -134,7 +134,7 @@ fn any_of(rest: &mut &[&str]) -> bool {
     let mut verdict = all_of(rest);
     while let Some(("OR", after)) = rest.split_first().map(|(first, after)| (*first, after)) {
         *rest = after;
-        // Both sides are always parsed, so that `rest` is correct afterwards.
+        // No short-circuit: both operands of `OR` must be parsed, so that `rest` advances past them.
         verdict |= all_of(rest);
     }
     verdict
@@ -205,7 +205,7 @@ fn packages(root: &Path) -> Result<Vec<Package>> {
         .collect())
 }
 
-/// The platform of this machine.
+/// The target triple of this machine, from `rustc -vV`.
 fn host() -> Result<String> {
     let output = Command::new("rustc").arg("-vV").output().context("running rustc")?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -42,7 +42,7 @@ fn run() -> Result<bool> {
         ["hash", "--update"] => tidy::docs::print_hashes(&root, true),
         ["graph"] => graph::print(&root),
         ["proto"] => {
-            // The compiler of the .proto file is a dependency of the tests only.
+            // A test regenerates the descriptor, because the compiler of the .proto file is only a dev-dependency.
             let mut command = std::process::Command::new("cargo");
             command.args(["test", "-p", "quorate-server", "--lib", "the_descriptor_is_that_of_the_source"]);
             Ok(command.env("QUORATE_PROTO_UPDATE", "1").current_dir(&root).status()?.success())
@@ -55,8 +55,8 @@ fn run() -> Result<bool> {
     }
 }
 
-/// The workspace: the folder above this package. Cargo sets the variable at run time, so a binary that was built in another checkout
-/// looks at the right one.
+/// The root folder of the workspace. `CARGO_MANIFEST_DIR` is read at run time, so that a binary built in another checkout
+/// still checks the current one.
 fn root() -> PathBuf {
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let package = Path::new(&package);

@@ -1,4 +1,4 @@
-//! The quick part of the gate, and automatic corrections.
+//! `cargo xtask verify` runs the quick checks of CI, and `cargo xtask fix` applies automatic corrections.
 
 use std::path::Path;
 use std::process::Command;

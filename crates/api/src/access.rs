@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 /// The roles that the routes of a server need. Each role includes the ones before it.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
-    /// Reads machines, instances and the state of the cluster.
+    /// May read machines, instances and the state of the cluster.
     Reader,
-    /// Creates instances and proposes transitions.
+    /// May create instances and propose transitions.
     Proposer,
-    /// Applies definitions of machines.
+    /// May apply definitions of machines.
     Definer,
-    /// Changes the cluster, its settings and its principals.
+    /// May change the cluster, its settings and its principals.
     Operator,
 }
 
@@ -46,7 +46,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// The role `operator` for everything.
+    /// The role `operator` for all machines and for the cluster.
     pub fn operator() -> Grant {
         Grant { role: Role::Operator.name().to_owned(), machines: String::new() }
     }
@@ -105,7 +105,7 @@ pub fn roles_for(grants: &[Grant], machine: &str) -> Vec<String> {
 /// Checks the name of a principal. The name of a client certificate follows the same rule.
 ///
 /// # Errors
-/// The fault, as a message.
+/// A message that names the violated rule.
 pub fn check_principal(name: &str) -> Result<(), String> {
     check_word(name).map_err(|why| format!("the name {name:?} {why}"))
 }
@@ -140,17 +140,17 @@ pub struct Access {
 pub struct AddPrincipal {
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
     pub roles: Vec<String>,
-    /// The SHA-256 of the token as 64 hex digits. Without it the principal is the holder of the client certificate with this name.
+    /// The SHA-256 of the token as 64 hex digits. If it is absent, the principal authenticates with a client certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_sha256: Option<String>,
 }
 
-/// The answer to a change of a principal: every node uses the new table.
+/// The answer to a change of a principal. It is sent once the change is in effect on every node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PrincipalChanged {
     /// The name of the principal.
     pub name: String,
-    /// The cluster, for texts that the principal signs.
+    /// The cluster id that the principal must put into signed proposals.
     #[serde(default)]
     pub cluster: String,
 }
@@ -162,12 +162,12 @@ pub struct PrincipalList {
     pub principals: Vec<PrincipalRow>,
 }
 
-/// One principal. Its token is not known to the cluster.
+/// One principal in a list. The token is not included, because the cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PrincipalRow {
-    /// The name.
+    /// The name of the principal.
     pub name: String,
-    /// `token` or `certificate`.
+    /// How the principal authenticates: `token` or `certificate`.
     pub by: String,
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
     pub roles: Vec<String>,

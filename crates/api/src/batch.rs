@@ -8,18 +8,18 @@ use crate::problem::{Fate, Problem, ProblemCode};
 use crate::proposal::Expect;
 use crate::transaction::TransactionStep;
 
-/// One line of a request: a proposal with an event or a target state, or without both a creation.
+/// One line of a batch request. With `event` or `to` it is a proposal; with neither it creates an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchLine {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The instance.
+    /// The id of the instance.
     pub id: String,
-    /// The event.
+    /// The name of the proposed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<String>,
-    /// The target state.
+    /// The requested target state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// For a creation: values of the context that differ from the defaults.
@@ -31,43 +31,43 @@ pub struct BatchLine {
     /// For a proposal: the expected state of the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
-    /// As the header `Idempotency-Key`.
+    /// The idempotency key of this line, as in the header `Idempotency-Key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// As the header `Quorate-Request`.
+    /// The session and the sequence of this line, in the format of the header `Quorate-Request`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
 }
 
 impl BatchLine {
-    /// The same as a step of a transaction, which has no request id.
+    /// Converts the line into a transaction step, and drops its request id.
     pub fn into_step(self) -> TransactionStep {
         let BatchLine { machine, id, event, to, context, data, expect, key: _, request: _ } = self;
         TransactionStep { machine, id, event, to, context, data, expect }
     }
 }
 
-/// The answer to one line.
+/// The answer to one line of a batch request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged, try_from = "AnswerFields")]
 pub enum BatchAnswer {
-    /// The cluster has decided.
+    /// The line has an outcome: created, committed, ignored or rejected.
     Outcome(LineOutcome),
-    /// There is no outcome. Other lines are not concerned.
+    /// The line failed with an error and has no outcome. Each other line has its own answer.
     Problem(Problem),
 }
 
-/// The outcome of one line.
+/// The outcome of one line of a batch request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum LineOutcome {
-    /// A new instance.
+    /// The instance was created.
     Created(Created),
-    /// A transition.
+    /// The instance has made a transition.
     Committed(Committed),
     /// The state ignores the event.
     Ignored(Ignored),
-    /// Nothing has changed.
+    /// The proposal or the creation was rejected.
     Rejected(Rejection),
 }
 

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 /// The answer to `GET /v1/cluster`: the state of each member, or the reason why it did not answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// The leader, if a reached member knows it.
+    /// The node id of the leader, if a member that answered knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<u64>,
-    /// The number of voters, the ones that did not answer included; absent if the node runs an older version.
+    /// The number of voters, including voters that did not answer; absent if the node runs an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u64>,
     /// The members that answered, by id.
@@ -18,13 +18,13 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
-    /// The leader if it did not answer. The other members believe in a dead leader until their election timeout is over.
+    /// The id of the leader if the leader did not answer. Other members still report a dead leader until their election timeout expires.
     pub fn lost_leader(&self) -> Option<u64> {
         self.leader.filter(|leader| self.failed.iter().any(|failed| failed.id == *leader))
     }
 
-    /// How much the answering node knows: whether it reaches the leader, and the number of members that it reaches. If several nodes answer, the highest
-    /// value is the best answer. A node that is cut off from the others knows no leader, or only the one that it has lost.
+    /// Ranks the statuses from several nodes; the highest value is the most complete status. The value says whether the answering node reaches the
+    /// leader, and how many members it reaches. A partitioned node knows no leader, or does not reach it.
     pub fn reach(&self) -> (bool, usize) {
         (self.leader.is_some() && self.lost_leader().is_none(), self.members.len())
     }
@@ -66,7 +66,7 @@ pub struct Member {
     /// Whether the snapshot on the disk is damaged, so that the node needs one from another node; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub state_lost: bool,
-    /// The term.
+    /// The current term of the node.
     pub term: u64,
     /// The last index of the log.
     pub last: u64,
@@ -98,7 +98,7 @@ pub struct Member {
     /// proposals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_p50_us: Option<u64>,
-    /// The 99th percentile of these times.
+    /// The 99th percentile of the time from the arrival of a proposal at this node until its commit, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_p99_us: Option<u64>,
     /// The version of Quorate on this node.
@@ -116,7 +116,7 @@ pub struct MemberFailed {
     /// The address that was tried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// The error.
+    /// The reason why the member did not answer.
     pub reason: String,
 }
 
@@ -154,7 +154,7 @@ pub struct AddMember {
     /// The highest feature level that the new node understands, if known. If it is below the level of the cluster, the cluster refuses the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u64>,
-    /// The same for the rules of the engine; absent means 1.
+    /// The highest level of the replication engine's rules that the new node understands; absent means 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine_level_max: Option<u64>,
 }
@@ -183,7 +183,7 @@ pub struct MemberChanged {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OpenSession {
-    /// The session id: 32 hex digits, random or derived from the work (an import derives it from the file).
+    /// The session id: 32 hex digits. The client chooses it at random, or derives it from its input (an import uses the imported file).
     pub id: String,
 }
 
@@ -206,11 +206,11 @@ pub struct NodeConfig {
 /// A setting of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SettingValue {
-    /// The name: `section.key`.
+    /// The name of the setting: `section.key`.
     pub key: String,
-    /// The value. Secrets are masked.
+    /// The value of the setting. Secrets are masked.
     pub value: String,
-    /// The source of the value.
+    /// Where the value comes from, such as the settings file or a flag.
     pub origin: String,
     /// The purpose of the setting.
     pub about: String,
@@ -219,21 +219,21 @@ pub struct SettingValue {
 /// The answer of `/livez` and `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Health {
-    /// Whether all checks passed, excluded ones aside.
+    /// Whether all checks passed, apart from the checks in `?exclude=`.
     pub ok: bool,
     /// The checks; only with `?verbose`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<HealthCheck>,
 }
 
-/// A check of a probe.
+/// The result of one check of `/livez` or `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthCheck {
     /// The name of the check, for `?exclude=`.
     pub name: String,
     /// Whether the check passed.
     pub ok: bool,
-    /// The measured values, or the reason of the failure.
+    /// The measured values, or the reason for the failure.
     pub detail: String,
 }
 

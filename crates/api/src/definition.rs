@@ -6,7 +6,7 @@ use serde_json::Value;
 /// The answer to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the same definition before.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DefinitionApplied {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
     /// The version of the definition.
     pub version: u64,
@@ -16,14 +16,14 @@ pub struct DefinitionApplied {
     pub created: bool,
     /// The log index of the definition.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
     /// Suspicious parts of the definition. They do not prevent its use.
     #[serde(default)]
     pub warnings: Vec<Fault>,
 }
 
-/// A fault or a warning of a definition.
+/// A fault (an error) or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fault {
     /// The line in the source, from 1.
@@ -32,12 +32,12 @@ pub struct Fault {
     pub column: u64,
     /// The path of the key, as in `states.Running.on.stop`; empty for the whole text.
     pub path: String,
-    /// The fault, in one line.
+    /// The description of the fault, in one line.
     pub message: String,
-    /// How to correct it.
+    /// Advice on how to correct the definition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// The message with the line of the source and a caret under the place, ready to print.
+    /// The message with the line of the source and a caret under the position, ready to print.
     pub rendered: String,
 }
 
@@ -54,11 +54,11 @@ pub struct MachineList {
 /// One machine in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineSummary {
-    /// The name.
+    /// The name of the machine.
     pub machine: String,
-    /// The newest version. New instances follow it.
+    /// The newest version. New instances use it.
     pub version: u64,
-    /// Every version, in rising order.
+    /// All versions of the machine, in ascending order.
     pub versions: Vec<u64>,
     /// The hash of the newest version, in hex.
     pub hash: String,
@@ -74,11 +74,11 @@ pub struct MachineSummary {
 /// The answer to `GET /v1/machines/{machine}`: one definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineDefinition {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The version.
+    /// The version of the definition.
     pub version: u64,
-    /// The hash, in hex.
+    /// The SHA-256 of the canonical definition, in hex.
     pub hash: String,
     /// The definition in canonical form, from which the hash is computed.
     pub definition: Value,

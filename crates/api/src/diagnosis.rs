@@ -1,11 +1,11 @@
-//! The judgement about a cluster: the problems that its status shows, in order of weight, each with advice. The readiness probe, `quorate why` and the
-//! warnings of the command line all use it, so that they agree.
+//! Diagnoses a cluster: lists the problems that its status shows, most severe first, each with advice. The readiness probe, `quorate why` and the
+//! warnings of the command line all use this module, so that they agree.
 
 use serde::Serialize;
 
 use crate::cluster::{ClusterStatus, Member, MemberFailed};
 
-/// The kind of a problem, the heaviest first.
+/// The kinds of problems, most severe first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FindingCode {
@@ -43,23 +43,23 @@ impl FindingCode {
 /// A problem of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Finding {
-    /// Its kind.
+    /// The kind of the problem.
     pub code: FindingCode,
     /// The node that has the problem; absent if it concerns the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
     /// The problem in one sentence.
     pub what: String,
-    /// How to solve it.
+    /// Advice on how to solve the problem.
     pub action: String,
 }
 
-/// The best of several statuses of the same cluster: that of the node that knows most.
+/// The most complete status from several nodes of a cluster. Prefers a node that reaches the leader, then the node that reaches most members.
 pub fn best(statuses: &[ClusterStatus]) -> Option<&ClusterStatus> {
     statuses.iter().max_by_key(|status| status.reach())
 }
 
-/// The problems that these statuses show, the heaviest first. Each status is the answer of another node of the same cluster; one is enough.
+/// The problems that the statuses show, most severe first. Each status comes from a different node of the same cluster; one status is enough.
 pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     let Some(best) = best(statuses) else { return Vec::new() };
     let runs = |id: u64| statuses.iter().flat_map(|status| &status.members).any(|member| member.id == id);
@@ -173,7 +173,7 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
     Some(finding(FindingCode::NoLeader, None, what, action))
 }
 
-/// `runs`: the node has answered the caller directly, so only the connection between the nodes is broken.
+/// The finding for an unreachable member. `runs`: the member answered the client directly, so only the connection between nodes is broken.
 fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
     let MemberFailed { id, peer, reason } = failed;
     let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
@@ -188,7 +188,7 @@ fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
     finding(FindingCode::NotReached, Some(*id), what, action)
 }
 
-/// The clocks that are far from the median of all known clocks. The leader compares its own clock with the others, and may itself be wrong.
+/// Finds clocks that are far from the median of all known clocks. The median is the reference, because the leader's clock may be wrong too.
 fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
     let skew =
         |member: &Member| if status.leader == Some(member.id) { Some(0) } else { member.clock_skew_ms };
@@ -213,7 +213,7 @@ fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
 
 /// A node that lacks this many committed entries is behind. Under load a few thousand are normal.
 pub const LAG_LEN_MIN: u64 = 10_000;
-/// A disk is slow if 99% of its fsyncs take up to this time or longer.
+/// A disk is slow if the 99th percentile of its fsync duration is at least this value, in microseconds.
 pub const FSYNC_SLOW_US: u64 = 200_000;
-/// A clock that differs by this time is wrong: the default of `limits.clock_skew_max`.
+/// A clock is reported if it differs from the median by at least this many milliseconds: the default of `limits.clock_skew_max`.
 pub const CLOCK_SKEW_MS_MIN: u64 = 1_000;

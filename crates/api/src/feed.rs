@@ -8,14 +8,14 @@ use serde_json::{Map, Value};
 
 use crate::history::HistoryRecord;
 
-/// One event.
+/// One event of the feed: a change of an instance or a machine.
 ///
 /// `D` is the data of the proposal, as in a [`HistoryPage`](crate::history::HistoryPage).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event<D = Map<String, Value>> {
     /// The position of the event. A reader that sends it as `from` gets the events after it.
     pub position: Position,
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
     /// The instance. Absent if the event is about the machine itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -25,7 +25,7 @@ pub struct Event<D = Map<String, Value>> {
     pub record: HistoryRecord<D>,
 }
 
-/// The events that a reader wants: those that fit all given fields.
+/// Selects events of the feed. An event must match all fields that are set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventFilter {
@@ -40,25 +40,26 @@ pub struct EventFilter {
     pub state: Option<String>,
 }
 
-/// A position in the feed of a cluster: `CLUSTER-INDEX.SUB`. `CLUSTER` has eight digits that are different in each cluster, so a position from before a restore is recognized.
+/// A position in the feed of a cluster, written `CLUSTER-INDEX.SUB`. `CLUSTER` is eight hex digits that identify the cluster. They change when a
+/// backup is restored, so positions from before the restore are detected.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position {
-    /// A number that is different in each cluster, also after a restore.
+    /// A number that identifies the cluster. It changes when the cluster is restored from a backup.
     pub cluster: u32,
-    /// The place in the log.
+    /// The log index of the event, and its number within that log entry.
     pub place: Place,
 }
 
-/// A place in the log of a cluster.
+/// The position of an event within one cluster: a log index, and a number within that log entry.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Place {
-    /// The log index.
+    /// The index of the log entry that caused the event.
     pub index: u64,
-    /// The number of the event among those of this entry.
+    /// The number of the event within its log entry. One entry can cause several events.
     pub sub: u32,
 }
 
-/// The text is no position.
+/// The text is not a valid feed position.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct PositionError;
 

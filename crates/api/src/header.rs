@@ -22,14 +22,14 @@ pub const QUORATE_SIGNATURE: &str = "quorate-signature";
 /// On the answer to a stale read: the last applied entry, as `term:index`.
 pub const QUORATE_APPLIED: &str = "quorate-applied";
 
-/// On the answer to a stale read: the timestamp of that entry in milliseconds since 1970.
+/// On the answer to a stale read: the timestamp of the last applied entry, in milliseconds since 1970.
 pub const QUORATE_APPLIED_MS: &str = "quorate-applied-ms";
 
 /// On the answer to a stale read: how many milliseconds ago the node heard from its leader (a leader: from a quorum). Absent if the node knows no
 /// leader.
 pub const QUORATE_CONTACT_MS: &str = "quorate-contact-ms";
 
-/// On the answer to a write: `true` if the node that has answered leads, so that a client sends the next request there.
+/// On the answer to a write: `true` if the answering node is the leader, so that the client can send its next request there.
 pub const QUORATE_LEADS: &str = "quorate-leads";
 
 /// W3C trace context.

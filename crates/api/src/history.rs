@@ -12,15 +12,15 @@ use crate::signed::Proof;
 /// delay the commands that wait to be applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryPage<D = Map<String, Value>> {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The instance.
+    /// The id of the instance.
     pub id: String,
     /// The records of this page. A rejection follows the transition that led to its revision.
     pub records: Vec<HistoryRecord<D>>,
     /// The oldest revision that is still kept. `?from=` with an older revision is answered `compacted`.
     pub oldest_revision: u64,
-    /// How many rejections were deleted to make room for newer ones.
+    /// How many old rejections were removed because the history reached a limit.
     pub rejections_forgotten: u64,
     /// The value of `?from=` for the next page; absent on the last page. A page always ends between two revisions, so it may hold more records
     /// than the limit: at most the rejections that are kept.
@@ -34,13 +34,13 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// The creation, the transition or the rejection.
     #[serde(flatten)]
     pub what: HistoryKind,
-    /// The revision after it.
+    /// The revision of the instance after the recorded change or rejection.
     pub revision: u64,
-    /// The version of the definition that decided.
+    /// The version of the machine definition that was used.
     pub version: u64,
-    /// The log index.
+    /// The index of the log entry that caused the record.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
     /// The timestamp of the entry, in milliseconds since 1970.
     pub time_ms: u64,
@@ -69,39 +69,39 @@ pub enum HistoryKind {
     },
     /// A transition.
     Committed {
-        /// The event, also if the proposal named a target state.
+        /// The name of the event. If the proposal named a target state, the event that was chosen for it.
         event: String,
-        /// The state before.
+        /// The state before the transition.
         from: String,
-        /// The state after.
+        /// The state after the transition.
         to: String,
     },
     /// A transition after the timeout of a state.
     TimedOut {
-        /// The state before.
+        /// The state before the transition.
         from: String,
-        /// The state after.
+        /// The state after the transition.
         to: String,
     },
-    /// A state that an operator has forced. The data has the reason.
+    /// An operator has forced the instance into a state. The `data` of the record contains the reason.
     Forced {
-        /// The state before.
+        /// The state before the transition.
         from: String,
-        /// The state after.
+        /// The state after the transition.
         to: String,
     },
     /// A migration from an older version of the machine.
     Migrated {
-        /// The state after, in the new version.
+        /// The state of the instance in the new version.
         to: String,
     },
-    /// The deletion of the instance. Only the feed has it, because a deleted instance has no history. Without an instance: the deletion of the machine.
+    /// The instance was deleted, or the machine if the event has no instance id. Occurs only in the feed: a deleted instance has no history.
     Deleted {
-        /// The state before.
+        /// The state of the instance before the deletion.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         from: String,
     },
-    /// A new version of the machine. Only the feed has it.
+    /// A new version of the machine was defined. Occurs only in the feed, not in histories.
     Defined,
     /// A rejected proposal.
     Rejected {
@@ -111,15 +111,15 @@ pub enum HistoryKind {
         /// The proposed target state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<String>,
-        /// The state at that time.
+        /// The state of the instance when the proposal was rejected.
         state: String,
-        /// The reason.
+        /// The reason for the rejection.
         code: RejectionCode,
     },
 }
 
 impl<D> HistoryPage<D> {
-    /// The same page with the data of each record converted.
+    /// Converts the data of each record of the page with `convert`.
     ///
     /// # Errors
     /// The first error of a conversion.
@@ -132,10 +132,10 @@ impl<D> HistoryPage<D> {
 }
 
 impl<D> HistoryRecord<D> {
-    /// The same record with its data converted.
+    /// Converts the data of the record with `convert`.
     ///
     /// # Errors
-    /// That of the conversion.
+    /// If `convert` fails.
     pub fn try_map_data<T, E>(self, convert: impl Fn(D) -> Result<T, E>) -> Result<HistoryRecord<T>, E> {
         let HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed } =
             self;

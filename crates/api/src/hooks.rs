@@ -1,4 +1,4 @@
-//! Bodies of `/v1/hooks`: addresses that get the events of the [feed](crate::feed).
+//! Bodies of `/v1/hooks`. A hook (webhook) is a URL that receives the events of the [feed](crate::feed).
 
 use serde::{Deserialize, Serialize};
 
@@ -8,15 +8,15 @@ use crate::feed::{EventFilter, Position};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetHook {
-    /// The address: `http://` or `https://`.
+    /// The URL to which events are sent: `http://` or `https://`.
     pub url: String,
-    /// The events that it gets; by default all.
+    /// Selects the events that the hook receives; by default all events.
     #[serde(default, skip_serializing_if = "is_default")]
     pub filter: EventFilter,
-    /// Whether it gets nothing for now.
+    /// Whether delivery to the hook is paused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
-    /// It gets the events after this position. By default it goes on where it is, and a new hook gets the events after its addition.
+    /// The hook receives the events after this position. By default an existing hook keeps its position, and a new hook gets only future events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Position>,
 }
@@ -28,21 +28,21 @@ pub struct HookList {
     pub hooks: Vec<HookStatus>,
 }
 
-/// One hook.
+/// The settings and the delivery progress of one hook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HookStatus {
-    /// The name.
+    /// The name of the hook.
     pub name: String,
-    /// The address.
+    /// The URL to which events are sent.
     pub url: String,
-    /// The events that it gets.
+    /// Selects the events that the hook receives.
     #[serde(default, skip_serializing_if = "is_default")]
     pub filter: EventFilter,
-    /// Whether it gets events.
+    /// Whether the hook receives events, or why not.
     pub state: HookState,
     /// The events up to this position were delivered.
     pub position: Position,
-    /// The number of events after it, also those that the hook does not want.
+    /// The number of events after `position`, including events that do not match the hook's filter.
     pub lag: u64,
     /// The reason why the last delivery has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,20 +53,20 @@ pub struct HookStatus {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookState {
-    /// It gets each event.
+    /// Events are delivered to the hook.
     Active,
-    /// An operator has paused it.
+    /// An operator has paused the hook.
     Paused,
-    /// The cluster was restored from a backup. The receiver may know events that did not happen here. `PUT` makes it active.
+    /// Delivery stopped after a restore from a backup, because the receiver may have seen events that the backup lacks. `PUT` resumes it.
     Restored,
-    /// Its next event is no longer kept. `PUT` with `from` makes it active.
+    /// Delivery stopped because the feed no longer keeps the hook's next event. `PUT` with `from` resumes it.
     Compacted,
 }
 
 /// The answer to a change of a hook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HookChanged {
-    /// The name.
+    /// The name of the hook.
     pub name: String,
     /// The log index of the change.
     pub index: u64,

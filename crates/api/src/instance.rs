@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateInstance {
-    /// The id; if it is absent, the server chooses a random one.
+    /// The id of the new instance; if it is absent, the server chooses a random one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Values of the context that differ from the definition's defaults.
@@ -17,16 +17,16 @@ pub struct CreateInstance {
     pub context: Option<Map<String, Value>>,
 }
 
-/// One instance.
+/// An instance of a machine, with its current state and context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Instance {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The id.
+    /// The id of the instance.
     pub id: String,
     /// The version of the definition that the instance follows.
     pub version: u64,
-    /// The state.
+    /// The current state of the instance.
     pub state: String,
     /// 1 at the creation, one more for each transition.
     pub revision: u64,
@@ -54,13 +54,13 @@ pub struct Instance {
 /// One instance in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InstanceSummary {
-    /// The id.
+    /// The id of the instance.
     pub id: String,
     /// The version of the definition that the instance follows.
     pub version: u64,
-    /// The state.
+    /// The current state of the instance.
     pub state: String,
-    /// The revision.
+    /// The revision of the instance: 1 at the creation, one more for each transition.
     pub revision: u64,
     /// The time at which the instance entered its state, in milliseconds since 1970; 0 in answers of servers that do not know it.
     #[serde(default)]
@@ -72,7 +72,7 @@ pub struct InstanceSummary {
 /// The answer to `GET /v1/machines/{machine}/instances`: one page, by id in byte order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListPage {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
     /// The instances of this page. A page with a `cursor` may have fewer instances than the limit, even none: a search for a rare state looks
     /// at a bounded number of instances for each page.
@@ -85,7 +85,7 @@ pub struct ListPage {
 /// The answer to `GET /v1/machines/{machine}/count`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Count {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
     /// The newest version of the machine.
     pub version: u64,

@@ -1,10 +1,10 @@
-//! quorate-api: the JSON types of the HTTP interface. The registry of declared machines decides in these types, the server writes them, the
+//! quorate-api: the JSON types of the HTTP interface. The registry of declared machines replies with these types, the server writes them, the
 //! client reads them and the command line prints them.
 //!
 //! *Knows nothing of* HTTP libraries, sockets, the cluster behind the interface, or how a definition is evaluated.
 //!
-//! Reading order: [`outcome`] (the answers to proposals), [`problem`] (all other answers that are no result), [`meaning`] (status and exit
-//! codes), then the bodies of the single routes. [`diagnosis`] judges the status of a cluster, for all programs that show it.
+//! Reading order: [`outcome`] (the answers to proposals), [`problem`] (error answers), [`meaning`] (status and exit
+//! codes), then the bodies of the individual routes. [`diagnosis`] judges the status of a cluster, for all programs that show it.
 //!
 //! Requests with unknown fields are refused: if a misspelt `expcet` were ignored, the server would commit a proposal that the caller wanted to
 //! guard. Answers may have unknown fields, so that an older client can read the answers of a newer server.

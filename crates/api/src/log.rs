@@ -13,8 +13,8 @@ pub struct LogLevel {
 /// The answer to `PUT /v1/log-level`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogLevelSet {
-    /// The new level.
+    /// The new log level.
     pub level: String,
-    /// The level before.
+    /// The log level before the change.
     pub before: String,
 }

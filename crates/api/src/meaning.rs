@@ -1,4 +1,4 @@
-//! HTTP status codes and exit codes. The server sends the status and the command line ends with the exit code of the same [`Meaning`]. Each kind
+//! HTTP status codes and exit codes. A [`Meaning`] pairs the status that the server sends with the exit code of the command line. Each kind
 //! of answer has its own: [`RejectionCode::meaning`](crate::outcome::RejectionCode::meaning) and
 //! [`ProblemCode::meaning`](crate::problem::ProblemCode::meaning).
 
@@ -35,7 +35,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// The number with which the process ends.
+    /// The numeric exit code of the process.
     pub const fn code(self) -> u8 {
         self as u8
     }

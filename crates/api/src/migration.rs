@@ -4,61 +4,61 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::Rejection;
 
-/// The answer to `GET`: where the instances would go. Nothing changes.
+/// The answer to `GET`: a dry run that shows the state to which the instances of older versions would migrate.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationPlan {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The newest version.
+    /// The newest version of the machine.
     pub version: u64,
-    /// The states of older versions with instances.
+    /// One row for each state of an older version that has instances.
     pub rows: Vec<MigrationRow>,
 }
 
 /// The instances of an older version in one state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationRow {
-    /// The older version.
+    /// The version that the instances have now.
     pub version: u64,
-    /// The state.
+    /// The state of the instances in the older version.
     pub state: String,
     /// The state in the newest version; absent if the instances cannot move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The number of instances.
     pub instances: u64,
-    /// The reason why they cannot move. If there is `to`, only some of them cannot: the reason names the first one.
+    /// The reason why the instances cannot migrate. If `to` is present, the failure depends on the instance, and the reason names the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
 }
 
-/// The answer to `POST`, which moves a limited number of instances.
+/// The answer to `POST`, which migrates a limited number of instances.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationBatch {
-    /// The newest version.
+    /// The newest version of the machine.
     pub version: u64,
-    /// The number of instances that have moved.
+    /// The number of instances that were migrated.
     pub moved: u64,
-    /// The number of instances that could not move. They stay as they were.
+    /// The number of instances that could not be migrated. They are unchanged.
     pub failed: u64,
-    /// The first one of these.
+    /// The first instance that could not be migrated, with the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<MigrationFailure>,
     /// The value of `?cursor=` for the next call; absent if no instance of an older version is left to try.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The log index of this step.
+    /// The log index of the migration command.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
-/// An instance that could not move.
+/// An instance that could not be migrated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationFailure {
-    /// The id.
+    /// The id of the instance.
     pub id: String,
-    /// The reason.
+    /// The reason why the migration of the instance failed.
     #[serde(flatten)]
     pub rejection: Rejection,
 }

@@ -12,7 +12,7 @@ use crate::problem::Fate;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "AnswerFields")]
 pub struct Answer {
-    /// The outcome.
+    /// Whether the proposal was committed, ignored or rejected.
     #[serde(flatten)]
     pub outcome: Outcome,
     /// Each step from the node that received the proposal to the reply; only with `?explain=true`.
@@ -103,26 +103,26 @@ impl TryFrom<AnswerFields> for Answer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
-    /// The instance has moved, and a quorum has the entry on disk.
+    /// The instance has made a transition, and a quorum has the entry on disk.
     Committed(Committed),
     /// The definition says that the current state ignores the event: nothing has changed.
     Ignored(Ignored),
-    /// The instance has not moved.
+    /// The proposal was rejected, and the instance has made no transition.
     Rejected(Rejection),
 }
 
-/// A transition. One that leads back to the same state counts too.
+/// A committed transition. It may lead back to the same state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Committed {
     /// The event. If the proposal named a target state, the event that was chosen for it.
     pub event: String,
-    /// The state before.
+    /// The state before the transition.
     pub from: String,
-    /// The state after.
+    /// The state after the transition.
     pub to: String,
     /// The instance's revision after the transition: one more than before.
     pub revision: u64,
-    /// The version of the definition that decided.
+    /// The version of the machine definition that was used.
     pub version: u64,
     /// The log index of the proposal.
     pub index: u64,
@@ -133,58 +133,58 @@ pub struct Committed {
 /// An event that the current state ignores.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ignored {
-    /// The event.
+    /// The name of the ignored event.
     pub event: String,
-    /// The state, unchanged.
+    /// The state of the instance, unchanged.
     pub state: String,
-    /// The revision, unchanged.
+    /// The revision of the instance, unchanged.
     pub revision: u64,
-    /// The version of the definition that decided.
+    /// The version of the machine definition that was used.
     pub version: u64,
     /// The log index of the proposal.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
 /// A rejected proposal or creation. If the server rejects a command before it proposes it, there is no index, no term and no state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Rejection {
-    /// The reason, for programs.
+    /// The machine-readable reason for the rejection.
     pub code: RejectionCode,
-    /// The reason with the values that decided, for people.
+    /// The human-readable reason for the rejection, with the relevant values.
     pub detail: String,
     /// The instance's state, if the instance exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// The events that lead out of this state.
+    /// The events that lead out of the instance's current state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed: Option<Vec<String>>,
     /// The instance's revision, unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The version of the definition that decided.
+    /// The version of the machine definition that was used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
     /// The log index of the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
 }
 
 impl Rejection {
-    /// A rejection that names no instance and no entry.
+    /// A rejection without details about an instance or a log entry.
     pub fn new(code: RejectionCode, detail: String) -> Rejection {
         let (state, allowed, revision, version, index, term) = (None, None, None, None, None, None);
         Rejection { code, detail, state, allowed, revision, version, index, term }
     }
 }
 
-/// The reason of a rejection, as a closed list. A client reads a code of a newer server as `Other`.
+/// The reason for a rejection, as a closed list. A client reads a code of a newer server as `Other`.
 ///
-/// **A new code** is a variant here and a row in [`RejectionCode::TABLE`], both at the end: the log and the snapshots hold the number of a code.
+/// **To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the snapshots store codes by number.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RejectionCode {
@@ -198,21 +198,21 @@ pub enum RejectionCode {
     UnknownEvent,
     /// The current state does not handle this event, or no event leads from it to the target state.
     NoTransition,
-    /// A guard is false.
+    /// A guard is false, or the evaluation of an expression failed.
     GuardFailed,
     /// The data of the proposal is not valid.
     PayloadInvalid,
-    /// The cluster has as many instances as its limit allows.
+    /// A limit was reached: the number of instances in the cluster or in a state, or their memory.
     LimitReached,
     /// The transition would break an invariant.
     InvariantViolated,
     /// The state or the revision differs from the caller's expectation.
     Conflict,
-    /// The signature of the proposal is not valid here, or no longer.
+    /// The caller lacks a role that the transition needs, or a signed proposal failed verification.
     Forbidden,
     /// The instance is in a final state.
     Final,
-    /// The evaluation would cost more than the limit allows.
+    /// Evaluating the expressions would exceed the cost limit.
     CostExceeded,
     /// The command is too large.
     TooLarge,
@@ -224,7 +224,7 @@ pub enum RejectionCode {
 }
 
 impl RejectionCode {
-    /// Every code with its JSON, its HTTP status and its exit code, in the order of the variants.
+    /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the variants.
     pub const TABLE: [(RejectionCode, &'static str, Meaning); 15] = [
         (RejectionCode::UnknownMachine, "unknown_machine", of(404, Exit::NotFound)),
         (RejectionCode::UnknownInstance, "unknown_instance", of(404, Exit::NotFound)),
@@ -243,7 +243,7 @@ impl RejectionCode {
         (RejectionCode::KeyReused, "key_reused", of(409, Exit::Conflict)),
     ];
 
-    /// The code as it stands in JSON.
+    /// The name of the code in JSON.
     pub const fn as_str(self) -> &'static str {
         let place = self as usize;
         if place < RejectionCode::TABLE.len() { RejectionCode::TABLE[place].1 } else { "other" }
@@ -309,19 +309,19 @@ impl Creation {
 /// A new instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Created {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
     /// The id of the instance: from the request, or chosen by the server.
     pub id: String,
     /// The version of the definition that the instance follows: the newest one.
     pub version: u64,
-    /// The initial state of this definition.
+    /// The state of the new instance: the initial state of its definition.
     pub state: String,
-    /// The revision: 1.
+    /// The revision of the new instance, which is always 1.
     pub revision: u64,
     /// The log index of the creation.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
@@ -332,7 +332,7 @@ pub struct ExplainStep {
     pub node: u64,
     /// Microseconds since this node received the proposal. The clocks of two nodes are never compared.
     pub at_us: u64,
-    /// The step.
+    /// The kind of the step, with its details.
     #[serde(flatten)]
     pub step: StepKind,
 }
@@ -345,19 +345,19 @@ pub enum StepKind {
     Accepted,
     /// The node forwarded the proposal to the leader.
     Forwarded {
-        /// The leader.
+        /// The node id of the leader.
         leader: u64,
     },
     /// The leader appended the proposal to its log.
     Appended {
-        /// The log index.
+        /// The log index of the proposal.
         index: u64,
         /// The leader's term.
         term: u64,
     },
     /// A node has the entry on its disk.
     Acknowledged {
-        /// The node.
+        /// The id of the node that has persisted the entry.
         by: u64,
     },
     /// A quorum has the entry on disk.

@@ -1,5 +1,5 @@
-//! The body of every answer that is neither a result nor an outcome (`application/problem+json`, RFC 9457): the error, its reason, advice, and
-//! whether the request may have been applied.
+//! The body of every error answer (`application/problem+json`, RFC 9457): the error, its reason, advice, and whether the request may have been
+//! applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,21 +13,21 @@ pub const MEDIA_TYPE: &str = "application/problem+json";
 /// An error answer. It never holds a path of the server, a secret or a panic message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Problem {
-    /// The kind of problem, for programs.
+    /// The machine-readable kind of the problem.
     pub code: ProblemCode,
-    /// The error and its reason, for people.
+    /// A human-readable description of the error and its reason.
     pub detail: String,
-    /// The next step for the caller.
+    /// Advice on what the caller can do next.
     pub hint: String,
     /// Whether the request may have been applied.
     pub fate: Fate,
-    /// The place of the error in the request body.
+    /// The position of the error in the request body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
     /// Every fault of a refused definition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
-    /// Every failed check of a probe.
+    /// The failed checks of `/livez` or `/readyz`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<HealthCheck>,
 }
@@ -44,12 +44,12 @@ pub enum Fate {
     Applied,
 }
 
-/// A place in the request body; both numbers count from 1.
+/// A position in the request body; both numbers count from 1.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Place {
-    /// The line.
+    /// The line in the request body, from 1.
     pub line: u64,
-    /// The column.
+    /// The column in the line, from 1.
     pub column: u64,
 }
 
@@ -59,7 +59,7 @@ pub struct Place {
 pub enum ProblemCode {
     /// The request is not valid: its syntax, a field, a header or a parameter.
     Malformed,
-    /// The client has shown neither a certificate nor a valid token.
+    /// The client has presented neither a certificate nor a valid token.
     Unauthenticated,
     /// The caller does not have the needed role.
     Forbidden,
@@ -79,7 +79,7 @@ pub enum ProblemCode {
     LimitReached,
     /// The cluster refuses the request; the detail gives the reason.
     Refused,
-    /// The requested part of a history was deleted to make room.
+    /// The requested part of a history or of the feed is no longer kept.
     Compacted,
     /// The request's body did not arrive in time.
     TooSlow,
@@ -165,8 +165,8 @@ impl Problem {
         }
     }
 
-    /// The HTTP status and the exit code. If the request was applied, or may have been, the exit code says that and not the kind of problem: a
-    /// script that reads "unavailable" repeats the command.
+    /// The HTTP status and the exit code. If the request was applied, or may have been, the exit code reports that instead of the kind of problem.
+    /// Otherwise a script would see "unavailable" and repeat the command.
     pub const fn meaning(&self) -> Meaning {
         let Meaning { status, exit } = self.code.meaning();
         match self.fate {

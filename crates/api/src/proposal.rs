@@ -7,13 +7,13 @@ use serde_json::{Map, Value};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Propose {
-    /// The event.
+    /// The name of the proposed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<String>,
     /// The target state. The first event, in byte order, that leads there from the current state is taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// The reason for which an operator sets the state `to`, whatever the definition says. The history keeps it.
+    /// If present, an operator forces the state `to` even if no transition leads there. The value is the reason, which the history keeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,
     /// Data of the caller, kept in the history.
@@ -24,14 +24,14 @@ pub struct Propose {
     pub expect: Option<Expect>,
 }
 
-/// The caller's expectation of an instance.
+/// A precondition of a proposal: the revision or the state that the instance must have.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expect {
-    /// The revision.
+    /// The revision that the instance must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The state.
+    /// The state that the instance must be in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
 }

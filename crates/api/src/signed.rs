@@ -1,4 +1,4 @@
-//! Signed proposals: the text that a principal signs, and its place in a history.
+//! Signed proposals: the text that a principal signs, and the proof that the history keeps.
 //!
 //! The body of a signed request is the signed text itself, and the cluster reads the proposal from this text. So nothing outside of the signature can
 //! change the proposal.
@@ -14,17 +14,17 @@ pub const PURPOSE: &str = "quorate proposal 1";
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignedText {
-    /// [`PURPOSE`].
+    /// Must be equal to [`PURPOSE`].
     pub purpose: String,
-    /// The cluster, as the answer to `PUT /v1/principals/{name}/key` names it.
+    /// The cluster id, from the answer to `PUT /v1/principals/{name}/key`.
     pub cluster: String,
     /// The principal that signs.
     pub by: String,
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The instance.
+    /// The id of the instance.
     pub id: String,
-    /// The proposal.
+    /// The proposal that the principal signs.
     pub proposal: Propose,
     /// The idempotency key.
     pub key: String,
@@ -32,7 +32,7 @@ pub struct SignedText {
     pub until_ms: u64,
 }
 
-/// The proof in a history: everything that is needed to check the signature, also after the key was revoked.
+/// The proof of a signed proposal in a history: all data needed to verify the signature, even after the key was revoked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proof {
     /// The signed text; see [`SignedText`].

@@ -1,16 +1,16 @@
-//! Checks of valid JSON that a parser would silently change: it keeps only one of two equal keys in an object, and it rounds whole numbers that
-//! do not fit into 64 bits. The history keeps data for ever, so such data is refused.
+//! Detects valid JSON that a parser would silently change: a parser keeps only one of two duplicate keys, and rounds integers that do not fit into 64
+//! bits. The history would store the changed data, so such JSON is refused.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// A fault in a JSON text.
+/// A duplicate key in a JSON text, or a number that a parser would round.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JsonFault {
     /// The path of the value, as in `data.items[2].price`.
     pub path: String,
-    /// The fault.
+    /// The error message.
     pub what: String,
 }
 
@@ -141,7 +141,7 @@ fn path(open: &[Level<'_>]) -> String {
 mod tests {
     use super::{check_json, json_fault};
 
-    /// Q21: a user saw "expected struct Propose", the name of a Rust type.
+    /// Regression test: a user saw "expected struct Propose", the name of a Rust type (Q21).
     #[test]
     fn a_parser_s_message_names_no_rust_type() {
         #[derive(Debug, serde::Deserialize)]

@@ -6,13 +6,13 @@ use serde_json::{Map, Value};
 use crate::meaning::{Exit, Meaning, of};
 use crate::outcome::{Committed, Rejection};
 
-/// Moves the instance that has been in a state for the longest time, without naming it.
+/// A request to propose an event to the instance that has been in a state for the longest time, like taking a job from a queue.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Take {
-    /// The state.
+    /// The state from which an instance is taken.
     pub state: String,
-    /// The event.
+    /// The event to propose to the instance.
     pub event: String,
     /// A condition on the instance, as in `ctx.region == 'eu'`.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
@@ -22,29 +22,29 @@ pub struct Take {
     pub data: Option<Map<String, Value>>,
 }
 
-/// The answer.
+/// The answer to `POST /v1/machines/{machine}/take`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TakeOutcome {
-    /// An instance has moved.
+    /// An instance was found and has made the transition.
     Taken(Taken),
-    /// There is no such instance now.
+    /// No matching instance was found.
     None {
-        /// If a caller with a request id goes on waiting, the value of `?after=` for the next call.
+        /// The value of `?after=` for the next call, if the caller continues to wait with the same request id.
         after: u64,
     },
     /// The machine, the state or the event does not exist, or the condition is not valid.
     Rejected(Rejection),
 }
 
-/// The instance that was taken.
+/// The instance that a `Take` request has selected, and its transition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Taken {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The id.
+    /// The id of the instance.
     pub id: String,
-    /// The transition. `expect.revision` with its revision makes sure that only the taker goes on.
+    /// The transition. The worker can send its revision as `expect.revision` later, to ensure that no other client has moved the instance.
     #[serde(flatten)]
     pub committed: Committed,
     /// The context after the transition.
@@ -66,37 +66,37 @@ impl TakeOutcome {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Deletion<T = Deleted> {
-    /// The instance and its history are gone, or the machine with all its versions.
+    /// The instance was deleted with its history, or the machine with all its versions.
     Deleted(T),
-    /// It is still there, or never was.
+    /// The deletion was rejected: the instance or the machine may not be deleted, or does not exist.
     Rejected(Rejection),
 }
 
 /// A deleted instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deleted {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The id.
+    /// The id of the instance.
     pub id: String,
-    /// The state that it had.
+    /// The last state of the deleted instance.
     pub state: String,
-    /// The revision that it had.
+    /// The last revision of the deleted instance.
     pub revision: u64,
     /// The log index of the deletion.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
 /// A deleted machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DeletedMachine {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
     /// The log index of the deletion.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 

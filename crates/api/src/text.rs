@@ -65,7 +65,7 @@ fn escaped(text: &str, escape: impl Fn(&mut String, char)) -> Cow<'_, str> {
 mod tests {
     use super::{is_hidden, plain, plain_json, plain_lines};
 
-    /// Q17: escape sequences in texts from users reached the terminal of an operator.
+    /// Regression test: escape sequences in texts from users reached the terminal of an operator (Q17).
     #[test]
     fn hidden_characters_are_escaped_and_all_others_stay() {
         let table = [

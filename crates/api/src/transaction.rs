@@ -7,26 +7,26 @@ use crate::meaning::{Exit, Meaning, of};
 use crate::outcome::{Committed, Created, Ignored, Rejection};
 use crate::proposal::Expect;
 
-/// A transaction.
+/// The body of `POST /v1/transactions`: steps that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transaction {
-    /// The steps. They are decided one after the other, and each sees the ones before it.
+    /// The steps are applied in order, and each step sees the effects of the earlier steps.
     pub steps: Vec<TransactionStep>,
 }
 
-/// One step: a proposal with an event or a target state, or without both a creation.
+/// One step of a transaction. With `event` or `to` it is a proposal; with neither it creates an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransactionStep {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The instance.
+    /// The id of the instance.
     pub id: String,
-    /// The event.
+    /// The name of the proposed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<String>,
-    /// The target state.
+    /// The requested target state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// For a creation: values of the context that differ from the defaults.
@@ -44,17 +44,17 @@ pub struct TransactionStep {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TransactionOutcome {
-    /// Every step has happened.
+    /// All steps were applied.
     Committed {
         /// The outcome of each step.
         steps: Vec<StepOutcome>,
     },
-    /// Nothing has happened.
+    /// The transaction was rejected, and no step was applied.
     Rejected {
-        /// The step that was not possible, from 0. Absent if the transaction itself is not valid.
+        /// The position of the rejected step, from 0. Absent if the transaction itself is not valid.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         step: Option<u64>,
-        /// The reason.
+        /// The reason for the rejection.
         #[serde(flatten)]
         rejection: Rejection,
     },
@@ -64,11 +64,11 @@ pub enum TransactionOutcome {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum StepOutcome {
-    /// A new instance.
+    /// The step has created an instance.
     Created(Created),
-    /// A transition.
+    /// The step has made a transition.
     Committed(Committed),
-    /// An ignored event, which is no failure.
+    /// The state ignores the event. The transaction does not fail because of this.
     Ignored(Ignored),
 }
 

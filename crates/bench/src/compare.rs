@@ -1,5 +1,6 @@
-//! Quorate beside etcd: three nodes each on this machine, one after the other, with the same number of proposals in flight and values of the same size. A transition in etcd is a
-//! transaction that compares the version of a key and writes its new value. `etcd` must be installed (Debian: `etcd-server`).
+//! Compares Quorate with etcd: three nodes each on this machine, one after the other, with the same number of proposals in
+//! flight and values of the same size. A transition in etcd is a transaction that compares the version of a key and writes
+//! its new value. `etcd` must be installed (Debian: `etcd-server`).
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -18,7 +19,7 @@ use crate::processes::{cpu_us, free_addresses};
 use crate::report::{Measured, median};
 use crate::server;
 
-/// What the table compares.
+/// The flags of `quorate-bench compare`.
 #[derive(clap::Args)]
 pub(crate) struct CompareArgs {
     /// How long to measure each row, in seconds.
@@ -35,12 +36,12 @@ pub(crate) struct CompareArgs {
     svg: Option<PathBuf>,
 }
 
-/// Each window is measured this many times, in turn with the others.
+/// How often each system is measured for each number of proposals in flight. The systems take turns.
 const ROUNDS: usize = 3;
 const WINDOWS: [usize; 3] = [1, 64, 1_000];
 const NAMES: [&str; 4] = ["etcd", "Quorate", "Quorate, batches of 64", "Quorate, one gRPC stream"];
 
-/// Prints the table, and draws the picture.
+/// Measures etcd and Quorate and prints a table. With `--svg` it also writes a bar chart.
 pub(crate) fn compare(args: &CompareArgs, dir: &Path) -> Result<()> {
     println!("| in flight | | transitions/s | p50 | p99 | CPU for each |\n|---|---|---|---|---|---|");
     let mut rates = Vec::new();
@@ -92,7 +93,7 @@ fn load(args: &CompareArgs, batch: Option<usize>) -> Load {
     }
 }
 
-/// The rates as bars.
+/// An SVG bar chart of the measured transitions per second.
 fn picture(rates: &[(usize, &str, u64)]) -> String {
     let highest = rates.iter().map(|(.., rate)| *rate).max().unwrap_or(1).max(1);
     let (mut y, mut bars, mut last) = (10, String::new(), 0);
@@ -229,7 +230,7 @@ async fn closed_loop(mut stub: Stub, key: usize, bytes: usize, end: Instant) -> 
     Ok(latencies)
 }
 
-// The used parts of the messages of etcd 3 (etcdserverpb/rpc.proto).
+// The messages of etcd 3 (etcdserverpb/rpc.proto), with only the fields that this benchmark uses.
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Nothing {}
@@ -258,10 +259,10 @@ struct Txn {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Compare {
-    /// 0: equal.
+    /// The comparison operator. In etcd 0 means "equal".
     #[prost(int32, tag = "1")]
     result: i32,
-    /// 0: the version.
+    /// The property of the key that etcd compares; 0 means its version.
     #[prost(int32, tag = "2")]
     target: i32,
     #[prost(bytes = "vec", tag = "3")]

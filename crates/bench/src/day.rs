@@ -1,5 +1,5 @@
-//! As many proposals in some seconds as other clusters have in a day. Memory and disk use must not grow with the
-//! number of proposals, and a restarted node must answer quickly.
+//! Sends a day's volume of proposals within seconds. Memory and disk use must not grow with the number of proposals, and a
+//! restarted node must answer quickly.
 
 use std::path::Path;
 use std::time::Instant;
@@ -12,20 +12,20 @@ use crate::report::Measured;
 
 /// The number of parts of the measurement. After each part memory and disk use are read.
 const PARTS: u32 = 10;
-/// From this part on memory must not grow: the window of the log is full, and several snapshots were taken.
+/// The part of the measurement after which memory use must not grow: the in-memory log is full, and several snapshots were taken.
 const SETTLED: usize = 3;
-/// The allowed difference of memory use in percent: the allocator keeps some memory.
+/// The allowed growth of memory use, in percent. It is not zero, because the allocator keeps some freed memory.
 const GROWTH_MAX_PERCENT: u64 = 20;
 /// The time limit for the first answer after a restart, in seconds.
 const RESTART_SECONDS_MAX: f64 = 2.0;
 
-/// The figures after one part.
+/// The memory and disk use of each node after one part of the measurement.
 struct Sample {
     resident_kib: Vec<u64>,
     disk_kib: Vec<u64>,
 }
 
-/// Measures, and fails if memory grows or the restart takes long.
+/// Puts a cluster under load, then restarts a follower. Fails if memory use keeps growing or the restart is too slow.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let mut cluster = Cluster::start(dir)?;
     println!("node {} leads; resident memory and data folder of each node, in MiB", cluster.leader + 1);

@@ -15,12 +15,12 @@ use crate::slow_link::SlowLink;
 /// The largest number of bytes that one node may write in a measurement. Without it a long run at full speed could
 /// fill a small disk between two snapshots.
 const WRITTEN_BYTES_MAX: f64 = 8e9;
-/// The speed from which that limit is computed, in proposals a second.
+/// The highest expected rate, in proposals per second. It converts `WRITTEN_BYTES_MAX` into a time limit.
 const FASTEST_PER_S: f64 = 1e6;
 
-/// Measures one window on a fresh cluster.
+/// Measures a fresh cluster with `window` proposals in flight.
 pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
-    #[allow(clippy::cast_precision_loss)] // A bound.
+    #[allow(clippy::cast_precision_loss)] // An approximate limit is enough.
     let seconds_max = WRITTEN_BYTES_MAX / (FASTEST_PER_S * (load.bytes + 64) as f64);
     let seconds = load.seconds.min(seconds_max.max(1.0));
     let mut cluster = if load.production {
@@ -54,13 +54,13 @@ impl Cluster {
         Cluster::start_with(dir, &[])
     }
 
-    /// The same, with more arguments for each node.
+    /// Starts three nodes below `dir`, each with the additional command-line `arguments`.
     pub(crate) fn start_with(dir: &Path, arguments: &[&str]) -> Result<Cluster> {
         let peers = free_addresses(3)?;
         Cluster::start_at(dir, &peers, |_| arguments.to_vec())
     }
 
-    /// The same, with a link to the last node that can be slowed down. That node does not lead.
+    /// Starts three nodes below `dir`. The last node does not lead, and the link to it can be slowed down.
     pub(crate) fn start_with_slow_link(dir: &Path) -> Result<(Cluster, SlowLink)> {
         let mut peers = free_addresses(3)?;
         let listens = peers.pop().context("three addresses")?;
@@ -93,7 +93,7 @@ impl Cluster {
         self.nodes[self.leader].ask(line)
     }
 
-    /// Sends a request to this node. Also returns the processor time of all processes meanwhile, in microseconds.
+    /// Sends a request to the node at position `place`. Returns the answer, and the CPU time that all nodes used meanwhile, in microseconds.
     pub(crate) fn measure(&mut self, place: usize, line: &str) -> Result<(String, u64)> {
         let cpu_us = |cluster: &Cluster| cluster.nodes.iter().map(Process::cpu_us).sum::<Result<u64>>();
         let before = cpu_us(self)?;
@@ -101,7 +101,7 @@ impl Cluster {
         Ok((answer, cpu_us(self)? - before))
     }
 
-    /// The positions of the other nodes.
+    /// The positions of the followers in `nodes`.
     pub(crate) fn followers(&self) -> impl Iterator<Item = usize> {
         let leader = self.leader;
         (0..self.nodes.len()).filter(move |place| *place != leader)
@@ -117,7 +117,7 @@ impl Cluster {
         self.nodes.iter().map(Process::resident_kib_max).collect()
     }
 
-    /// Stops a node in order, starts it again, and returns when it knows a leader.
+    /// Stops a node gracefully, starts it again, and returns when it knows a leader.
     pub(crate) fn restart(&mut self, place: usize) -> Result<()> {
         self.nodes[place].ask("stop")?;
         self.nodes[place] = start(&self.arguments[place])?;

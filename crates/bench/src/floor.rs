@@ -1,7 +1,6 @@
-//! The physical limit of durable majority replication on this machine, without consensus. All other figures are
-//! compared with it. One leader and two followers over loopback: each node checks, writes and syncs each batch, and a
-//! batch is complete when it is durable on two of three nodes. The files have no new blocks: an `fdatasync` writes data and
-//! no metadata.
+//! The floor: the physical limit of durable majority replication on this machine, without consensus. All other figures are compared with it. One
+//! leader and two followers over loopback: each node checks, writes and syncs each batch, and a batch is complete when it is durable on two of three
+//! nodes. The files are preallocated, so an `fdatasync` writes data and no metadata.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, Write};
@@ -16,9 +15,9 @@ use anyhow::{Context, Result, ensure};
 
 use crate::report::Measured;
 
-/// The bytes around each proposal in a frame without consensus.
+/// The bytes that are added to each proposal to account for framing.
 const OVERHEAD_BYTES: usize = 32;
-/// The size of each file. It is written once before the measurement, and then over and over.
+/// The size of each node's file. It is filled before the measurement, and then overwritten in a loop.
 const FILE_BYTES: usize = 64 << 20;
 
 /// An acknowledgement: the node (0 and 1 are the followers, 2 is the leader) and its last durable proposal.
@@ -46,7 +45,7 @@ pub(crate) fn run(window: usize, bytes: usize, seconds: f64, dir: &Path) -> Resu
     let writer = leader_writer(&dir.join("floor-leader"), acks_in)?;
     let measured = closed_loop(window, bytes, seconds, &mut links, &writer, &acks);
     for link in &mut links {
-        // An empty batch ends a follower.
+        // An empty batch tells the follower process to exit.
         link.write_all(&[0; 12])?;
     }
     for mut child in children {
@@ -109,7 +108,7 @@ fn closed_loop(
     Ok(Measured::new(window, bytes, committed, begin.elapsed(), latencies))
 }
 
-/// The leader's own disk, written in parallel with sending.
+/// Starts the thread that writes and syncs the leader's file while the leader sends to the followers.
 fn leader_writer(path: &Path, acks: Sender<Ack>) -> Result<Sender<(u64, Arc<Vec<u8>>)>> {
     let mut file = written_file(path)?;
     let (sender, batches) = mpsc::channel::<(u64, Arc<Vec<u8>>)>();

@@ -1,4 +1,5 @@
-//! The cost of declared machines: the memory of an instance, the time of a transition, the time of a restart, and how long proposals wait while many timeouts pass.
+//! The cost of declared machines: the memory of an instance, the time of a transition, the time of a restart, and how long
+//! proposals wait while many timeouts expire.
 
 use std::hint::black_box;
 use std::path::{Path, PathBuf};
@@ -9,13 +10,13 @@ use clap::Args;
 use quorate::{Context, EntryId, Index, Node, StateMachine, Term};
 use quorate_machine::{Command, Expect, Format, Proposal, Registry, Reply, Wish, parse};
 
-/// The size of the measurement.
+/// The flags of `quorate-bench machine`.
 #[derive(Args, Clone)]
 pub(crate) struct MachineArgs {
     /// The number of instances.
     #[arg(long, default_value_t = 1_000_000)]
     instances: u64,
-    /// The number of timeouts that pass at the same time.
+    /// The number of timeouts that expire at the same time.
     #[arg(long, default_value_t = 100_000)]
     timeouts: u64,
     /// Where the node keeps its data while it runs.
@@ -23,7 +24,7 @@ pub(crate) struct MachineArgs {
     pub(crate) dir: PathBuf,
 }
 
-/// Three values of data, a guard and a timeout.
+/// The definition of the measured machine: it has three context values, a guard and timeouts.
 const JOB: &str = r#"
 format = 1
 machine = "job"
@@ -45,7 +46,7 @@ timeout = "30d"
 onTimeout = "Queued"
 "#;
 
-/// Measures one registry without consensus, and then a single node.
+/// Measures the state machine (`Registry`) alone, without consensus, and then in a single node.
 pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
     let mut stage = Stage { registry: Registry::new(), index: 0 };
     stage.apply(define(JOB)?);
@@ -63,12 +64,12 @@ pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
     println!("{:>9.2} us to create one", per_unit(took, args.instances));
 
     let what = [("start", "with payload, guard, assignment and timeout"), ("stop", "with a timeout")];
-    // The histories get their room in the first round.
+    // The first round is a warm-up: it allocates the memory for the histories of the instances.
     for round in 0..2 {
         for (event, what) in what {
             let data = (event == "start").then_some(r#"{"size":7}"#);
             let count = args.instances.min(TRANSITIONS_MAX);
-            // Neighbours in the map would share the caches.
+            // Visit the instances in a scattered order: neighbours in the map would already be in the CPU cache.
             let proposals: Vec<Command> = (0..count)
                 .map(|number| propose(number.wrapping_mul(7_919) % args.instances, event, data))
                 .collect();
@@ -87,7 +88,7 @@ pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
     runtime.block_on(timeouts(args, dir))
 }
 
-/// A snapshot, and what a start does with it.
+/// Measures the time to write a snapshot of `registry` and to restore it, as a restart does.
 fn restart(registry: &Registry) -> Result<()> {
     let begin = Instant::now();
     let write = registry.snapshot(registry.feature_level_max());
@@ -110,7 +111,7 @@ fn restart(registry: &Registry) -> Result<()> {
     Ok(())
 }
 
-/// A node gets proposals one after the other while many timeouts pass at once.
+/// Measures the latency of sequential proposals to one node while the timeouts of many instances expire at once.
 async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     let node = Node::builder(dir).start(Registry::new()).await?;
     node.ready().await?;
@@ -228,14 +229,14 @@ fn memory_bytes() -> Result<u64> {
     Ok(resident * rustix::param::page_size() as u64)
 }
 
-#[allow(clippy::cast_precision_loss)] // A figure for people.
+#[allow(clippy::cast_precision_loss)] // The value is only reported.
 fn per_unit(took: Duration, count: u64) -> f64 {
     took.as_secs_f64() * 1e6 / count as f64
 }
 
-/// More transitions would take longer and show the same.
+/// The maximum number of transitions in one measurement. More would take longer and give the same result.
 const TRANSITIONS_MAX: u64 = 300_000;
-/// The time to create the instances whose timeouts pass together.
+/// The time that is reserved for creating the instances. At its end all their timeouts expire together.
 const PREPARATION_MS: u64 = 20_000;
 /// The number of instances that are created at the same time.
 const CREATORS: u64 = 1_000;

@@ -22,15 +22,15 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-/// Faster than the allocator of the C library: most allocations are freed by another thread.
+/// mimalloc is faster here than the allocator of the C library, because most allocations are freed by another thread.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The windows of `--sweep`.
+/// The numbers of proposals in flight that `--sweep` measures.
 const SWEEP: [usize; 5] = [1, 10, 100, 1000, 4000];
-/// How often each window is measured.
+/// How often each measurement is repeated. The median is reported.
 const ROUNDS: u32 = 3;
-/// The longest measurement of the floor, in seconds.
+/// The maximum duration of a measurement of the floor (replication without consensus), in seconds.
 const FLOOR_SECONDS_MAX: f64 = 1.0;
 
 #[derive(Parser)]
@@ -54,20 +54,20 @@ const EXAMPLES: &str = "Examples:
 
 #[derive(Subcommand)]
 enum What {
-    /// Three embedding processes: proposals made in the leader's process.
+    /// Three processes that embed a node each. The process of the leader makes the proposals.
     Embedded(Load),
     /// Three `quorate server` processes: proposals made over HTTP by this process, whose CPU counts too. Needs the binary
     /// `quorate` beside this one.
     Server(Load),
-    /// The cost of a slow follower for the others: at half speed, stopped, and with a slow link, compared with three healthy nodes.
+    /// How much one slow follower (at half speed, stopped, or behind a slow link) lowers the throughput of three nodes.
     SlowFollower(Load),
-    /// The cost of slow clients for the others: 1,000 that send a request byte by byte, and 200 that never end their TLS handshake.
+    /// How much slow clients lower the throughput: 1,000 that send a request byte by byte, and 200 that never finish their TLS handshake.
     SlowClients(Load),
-    /// The cost of 1,000 readers of the feed for the others.
+    /// How much 1,000 readers of the change feed lower the throughput.
     Watchers(Load),
     /// Callers that exceed the limits of the nodes: their errors, the time until each error, and the memory of the nodes.
     Overload(Load),
-    /// The proposals of a day in some seconds: memory and disk use must not grow, and a restarted node must answer quickly.
+    /// A day's volume of proposals within seconds: memory and disk use must not grow, and a restarted node must answer quickly.
     Day(Load),
     /// The cost of reads: by rounds, by a lease, through a follower, and stale ones, compared with proposals; with 1, 64 and 1,000 callers.
     Reads(Load),
@@ -75,7 +75,7 @@ enum What {
     Replies(Load),
     /// Declared machines: memory of an instance, time of a transition, restart, and many timeouts at once.
     Machine(machine::MachineArgs),
-    /// Quorate beside etcd, which must be installed: rate, latency and CPU time of transitions.
+    /// Quorate compared with etcd, which must be installed: rate, latency and CPU time of transitions.
     Compare(compare::CompareArgs),
     /// The physical limit alone: bytes, sockets and fsyncs without consensus.
     Floor(Load),
@@ -85,7 +85,7 @@ enum What {
     FloorFollower { leader: String, path: PathBuf },
 }
 
-/// How much load, for how long.
+/// The flags that set the size and the duration of the load.
 #[derive(Args, Clone)]
 struct Load {
     /// Proposals in flight.
@@ -94,10 +94,10 @@ struct Load {
     /// The size of each command, in bytes.
     #[arg(long, default_value_t = 256)]
     bytes: usize,
-    /// How long to measure each window, in seconds.
+    /// How long to measure each number of proposals in flight, in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Measure the windows 1, 10, 100, 1000 and 4000.
+    /// Measure with 1, 10, 100, 1000 and 4000 proposals in flight.
     #[arg(long)]
     sweep: bool,
     /// Print one JSON object for each window instead of a table.
@@ -110,10 +110,10 @@ struct Load {
     /// feature `otlp`, and their metrics are read each second.
     #[arg(long)]
     production: bool,
-    /// `server`: this number of proposals in each request.
+    /// For `server`: the number of proposals in each request.
     #[arg(long, value_name = "N")]
     batch: Option<usize>,
-    /// Do not measure the floor (then no ratio is shown).
+    /// Do not measure the floor (replication without consensus); then no ratio to it is shown.
     #[arg(long)]
     no_floor: bool,
 }
@@ -155,7 +155,7 @@ fn main() -> Result<()> {
     }
 }
 
-/// Runs a measurement below a fresh folder, and removes that.
+/// Runs a measurement in a new folder, and removes the folder afterwards.
 fn in_fresh_dir(load: &Load, run: impl FnOnce(&Load, &std::path::Path) -> Result<()>) -> Result<()> {
     let dir = processes::fresh_dir(&load.dir)?;
     let result = run(load, &dir);
@@ -163,8 +163,8 @@ fn in_fresh_dir(load: &Load, run: impl FnOnce(&Load, &std::path::Path) -> Result
     result
 }
 
-/// Measures each window several times, each time with the floor right before it, and prints the median of both. So both see
-/// the same machine, and a moment in which it is slow does not count.
+/// Measures each number of proposals in flight several times, and prints the medians. The floor (replication without
+/// consensus) is measured right before each run, so that other work on the machine affects both equally.
 fn measure(
     load: &Load,
     name: &str,

@@ -28,7 +28,7 @@ pub(crate) struct NodeArgs {
     /// Where this node listens, if that is not where its peers dial it.
     #[arg(long)]
     listen: Option<String>,
-    /// How much this node is meant to lead.
+    /// The priority of this node for becoming the leader.
     #[arg(long, default_value_t = 100)]
     priority: u8,
     /// How reads are confirmed: `round` or `lease`.
@@ -172,7 +172,7 @@ async fn overload(node: &Node<Tally>, callers: usize, bytes: usize, seconds: f64
     Ok(Overloaded::new(answered, refusals))
 }
 
-/// The pause after a refusal.
+/// How long a caller waits before it retries a proposal that was refused as `Overloaded`.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Keeps `window` proposals in flight for `seconds`.

@@ -30,7 +30,7 @@ pub(crate) struct Overloaded {
 }
 
 impl Overloaded {
-    /// The results from the times until each refusal in microseconds.
+    /// Computes the percentiles from `refusals_us`, the latency of each refused proposal in microseconds.
     pub(crate) fn new(answered: u64, mut refusals_us: Vec<u32>) -> Overloaded {
         refusals_us.sort_unstable();
         let at = |hundredth: usize| {
@@ -79,8 +79,7 @@ pub(crate) fn slow_follower(load: &Load, dir: &Path) -> Result<()> {
     let names =
         ["all healthy", "one follower at half speed", "one follower stopped", "one follower behind 1 MiB/s"];
     for (name, of_case) in names.iter().zip(&rates) {
-        // Each turn is compared with the next healthy turn, because the load of the machine changes from minute to
-        // minute.
+        // Each rate is divided by the rate of the healthy cluster in the same round, because the load of the machine changes over time.
         let mut ratios: Vec<f64> =
             of_case.iter().zip(&rates[0]).map(|(rate, full)| ratio(*rate, *full)).collect();
         ratios.sort_unstable_by(f64::total_cmp);
@@ -96,7 +95,7 @@ pub(crate) fn slow_follower(load: &Load, dir: &Path) -> Result<()> {
     cluster.stop()
 }
 
-/// The position of the slow follower.
+/// The position of the slow follower in the list of nodes.
 const SLOW: usize = 2;
 /// The speed of the slow link in bytes a second: much less than the proposals need.
 const SLOW_LINK_BYTES_PER_S: u64 = 1 << 20;
@@ -133,7 +132,7 @@ fn rate(cluster: &mut embedded::Cluster, run: &str) -> Result<u64> {
     Ok(measured.proposals_per_s)
 }
 
-/// Stops a process every other 20 milliseconds while `body` runs.
+/// Runs `body` while the process `pid` alternates between 20 ms paused and 20 ms running.
 fn with_half_speed<T>(pid: u32, body: impl FnOnce() -> Result<T>) -> Result<T> {
     let (done, is_done) = std::sync::mpsc::channel::<()>();
     let brake = std::thread::spawn(move || {
@@ -159,7 +158,7 @@ fn signal(pid: u32, signal: Signal) -> Result<()> {
     kill_process(pid, signal).context("signalling a node")
 }
 
-#[allow(clippy::cast_precision_loss)] // A ratio for people.
+#[allow(clippy::cast_precision_loss)] // The ratio is only printed.
 fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }

@@ -28,7 +28,7 @@ impl Process {
         Ok(Process { child, stdin, stdout })
     }
 
-    /// The next line that it prints.
+    /// Reads the next line from the stdout of the process.
     pub(crate) fn line(&mut self) -> Result<String> {
         let mut line = String::new();
         let len = self.stdout.read_line(&mut line)?;
@@ -52,12 +52,12 @@ impl Process {
         cpu_us(self.child.id())
     }
 
-    /// Its highest resident memory so far in KiB, from `/proc` (proc(5), `VmHWM`).
+    /// The highest resident memory of the process so far in KiB, from `/proc` (proc(5), `VmHWM`).
     pub(crate) fn resident_kib_max(&self) -> Result<u64> {
         self.status_kib("VmHWM:")
     }
 
-    /// Its resident memory now in KiB (`VmRSS`).
+    /// The current resident memory of the process in KiB (`VmRSS`).
     pub(crate) fn resident_kib(&self) -> Result<u64> {
         self.status_kib("VmRSS:")
     }

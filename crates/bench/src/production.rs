@@ -1,4 +1,4 @@
-//! What a cluster in production has beside the engine: TLS on all connections, and traces.
+//! Helpers for `--production`, which measures with TLS on all connections and with tracing.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -31,7 +31,7 @@ pub(crate) fn collector() -> Result<String> {
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
-            // An answer to each part of a request is more than the sender needs, but it never waits.
+            // The collector does not parse HTTP, and answers after every read. It may send too many answers, but the sender never waits.
             std::thread::spawn(move || {
                 let mut bytes = vec![0; 64 * 1024];
                 while stream.read(&mut bytes).is_ok_and(|count| count > 0) {

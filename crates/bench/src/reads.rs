@@ -12,7 +12,7 @@ use crate::report::Measured;
 
 /// The numbers of concurrent callers without `--sweep`.
 const WINDOWS: [usize; 3] = [1, 64, 1000];
-/// The number of turns for each kind and window. It is odd, because the median turn counts.
+/// How often each kind of request is measured for each number of callers. It is odd, so that the median is one of the results.
 const TURNS: u8 = 15;
 
 /// A kind of request.
@@ -21,11 +21,11 @@ struct Kind {
     /// Whether the request goes to the cluster whose leader uses leases.
     by_lease: bool,
     at_follower: bool,
-    /// The request in the form that the node reads.
+    /// The command word that is sent to the stdin of the node process.
     verb: &'static str,
 }
 
-/// All kinds. The others are compared with the first and the last.
+/// All measured kinds of requests. Each rate is compared with the first kind (proposals) and the last kind (stale reads).
 const KINDS: [Kind; 6] = [
     Kind { name: "proposal, leader", by_lease: false, at_follower: false, verb: "run" },
     Kind { name: "round, leader", by_lease: false, at_follower: false, verb: "read" },
@@ -35,7 +35,7 @@ const KINDS: [Kind; 6] = [
     Kind { name: "stale, follower", by_lease: false, at_follower: true, verb: "read-stale" },
 ];
 
-/// Measures all kinds in each window on two clusters, one of them with leases, and prints a row for each.
+/// Measures each kind of request with each number of callers, and prints a row for each. It uses two clusters, one of them with leases.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     println!(
         "reads of a number in memory, three processes over loopback, {TURNS} turns of {:.2} s for each row, the middle one of each figure",
@@ -53,7 +53,7 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
             for (kind, turns) in KINDS.iter().zip(&mut of_kinds) {
                 let cluster = if kind.by_lease { &mut leases } else { &mut rounds };
                 let measured = one(cluster, kind, window, load)?;
-                // The first turn is not counted.
+                // The first measurement is a warm-up and is not counted.
                 if turn > 0 {
                     turns.push(measured);
                 }
@@ -78,12 +78,12 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     leases.stop()
 }
 
-/// How long a turn is, in seconds.
+/// The duration of a single measurement of one kind of request, in seconds.
 fn turn_s(load: &Load) -> f64 {
     load.seconds / f64::from(TURNS)
 }
 
-/// A turn of one kind.
+/// Measures one kind of request once, with `window` concurrent callers.
 fn one(cluster: &mut Cluster, kind: &Kind, window: usize, load: &Load) -> Result<Measured> {
     let follower = cluster.followers().next().context("two of three nodes follow")?;
     let place = if kind.at_follower { follower } else { cluster.leader };
@@ -95,7 +95,7 @@ fn one(cluster: &mut Cluster, kind: &Kind, window: usize, load: &Load) -> Result
     Ok(measured)
 }
 
-/// The figures of one kind.
+/// A row of the result table: the rate, latency and CPU time of one kind of request.
 struct Row {
     per_s: u64,
     p50_us: u64,
@@ -122,7 +122,7 @@ impl Row {
     }
 }
 
-#[allow(clippy::cast_precision_loss)] // A ratio for people.
+#[allow(clippy::cast_precision_loss)] // The ratio is only printed.
 fn ratio(per_s: u64, of: u64) -> f64 {
     per_s as f64 / of.max(1) as f64
 }

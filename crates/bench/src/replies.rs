@@ -8,7 +8,7 @@ use quorate::{Config, Node, Proposal, RequestId};
 use crate::Load;
 use crate::node::Tally;
 
-/// The requests of one session: fewer than the replies that a session keeps.
+/// The number of requests in each session. It is below the limit of stored replies, so the session keeps all of them.
 const REQUESTS_PER_SESSION: u64 = 250_000;
 /// The number of sessions.
 const SESSIONS: u64 = 4;

@@ -15,13 +15,13 @@ pub(crate) struct Measured {
     pub(crate) p999_us: u32,
     /// CPU of all processes, user and system, for each proposal.
     pub(crate) cpu_us_per_proposal: f64,
-    /// All nodes together.
+    /// The number of fsyncs, summed over all nodes.
     pub(crate) fsyncs: u64,
-    /// All nodes together.
+    /// The bytes written to the logs, summed over all nodes.
     pub(crate) bytes_written: u64,
     /// Proposals that were answered in time.
     pub(crate) proposals: u64,
-    /// The floor's proposals/s and p50 of the same run.
+    /// The proposals per second of the floor (replication without consensus) in the same run. `floor_p50_us` is its median latency.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) floor_per_s: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,13 +59,13 @@ impl Measured {
     }
 
     /// Sets the resources that all processes have used together.
-    #[allow(clippy::cast_precision_loss)] // A figure for people.
+    #[allow(clippy::cast_precision_loss)] // The value is only reported.
     pub(crate) fn set_totals(&mut self, cpu_us: u64, fsyncs: u64, bytes_written: u64) {
         self.cpu_us_per_proposal = cpu_us as f64 / self.proposals.max(1) as f64;
         (self.fsyncs, self.bytes_written) = (fsyncs, bytes_written);
     }
 
-    /// Sets the floor for the comparison.
+    /// Adds the rate and the median latency of the floor (replication without consensus), for comparison.
     pub(crate) fn with_floor(mut self, floor: &Measured) -> Measured {
         self.floor_per_s = Some(floor.proposals_per_s);
         self.floor_p50_us = Some(floor.p50_us);
@@ -84,7 +84,7 @@ fn per_second(count: u64, elapsed: Duration) -> u64 {
     u64::try_from(u128::from(count) * 1_000_000 / elapsed.as_micros().max(1)).unwrap_or(u64::MAX)
 }
 
-/// Prints the head of the table.
+/// Prints the header of the table.
 pub(crate) fn print_head() {
     println!(
         "{:>6} {:>6} {:>12} {:>9} {:>9} {:>9} {:>9} {:>9} {:>12}   {:>12} {:>6} {:>6}",
@@ -133,7 +133,7 @@ pub(crate) fn print(measured: &Measured, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[allow(clippy::cast_precision_loss)] // A ratio for people.
+#[allow(clippy::cast_precision_loss)] // The ratio is only printed.
 fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / (whole.max(1)) as f64
 }

@@ -24,7 +24,7 @@ use crate::processes::{cpu_us, free_addresses};
 use crate::production::{self, TRACED_ONE_IN};
 use crate::report::Measured;
 
-/// The events of the built-in machine, repeated in a circle.
+/// The events of the built-in machine, which each client proposes in a cycle.
 const EVENTS: [&str; 3] = ["start", "stop", "reset"];
 /// The time limit for the start of the servers.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -53,13 +53,13 @@ pub(crate) struct Cluster {
     ids: Vec<String>,
 }
 
-/// Measures one window on a fresh cluster.
+/// Measures a fresh cluster with `window` proposals in flight over HTTP.
 pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async { Cluster::start(load, window, dir).await?.measure(load).await })
 }
 
-/// The same with all proposals on one stream of the gRPC interface.
+/// Measures a fresh cluster with `window` proposals in flight on one gRPC stream.
 pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
@@ -75,7 +75,7 @@ pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<M
     })
 }
 
-/// Each answer is followed by the next event of the same instance.
+/// Keeps one proposal for each instance in flight on one gRPC stream. Returns the latencies in microseconds.
 async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let data = format!(r#"{{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
@@ -113,7 +113,7 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
     Ok(latencies)
 }
 
-/// The used fields of the messages of `quorate.proto`.
+/// A proposal message of `quorate.proto`, with only the fields that this benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Line {
     #[prost(string, tag = "1")]
@@ -160,7 +160,7 @@ impl Cluster {
         Ok(Cluster { servers, addresses, client, ids })
     }
 
-    /// Keeps all instances busy for the time that `load` says.
+    /// Proposes to all instances without pause for `load.seconds`, and returns the measured figures.
     pub(crate) async fn measure(&self, load: &Load) -> Result<Measured> {
         let before = self.totals().await?;
         let begin = Instant::now();
@@ -168,7 +168,7 @@ impl Cluster {
             loop {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 for server in &self.servers {
-                    // A failure appears in the next total too.
+                    // Errors are ignored here: `totals` reads the metrics again after the run, and reports a failed server.
                     let _ = server.client.metrics().await;
                 }
             }
@@ -272,7 +272,7 @@ async fn create(client: &Client, window: usize) -> Result<Vec<String>> {
 
 async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec<u32>> {
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
-    // The data of a proposal brings it to about the wanted size.
+    // Pad the data so that each proposal has about `load.bytes` bytes.
     let filler = "x".repeat(load.bytes.saturating_sub(64));
     let tasks: Vec<_> = ids
         .iter()
@@ -293,7 +293,7 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
                     let now = Instant::now();
                     latencies.push(u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX));
                     since = now;
-                    // The instance ends as it began, so that it can be measured again.
+                    // Stop only after `reset`: the next measurement needs the instance in its initial state.
                     if now >= end && *event == "reset" {
                         break;
                     }
@@ -305,7 +305,7 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
     gathered(tasks).await
 }
 
-/// The same with many proposals in each request. All of a request have its latency.
+/// Proposes without pause, with `batch` proposals in each request. Each proposal is recorded with the latency of its request.
 async fn closed_loop_of_batches(
     client: &Client,
     ids: &[String],

@@ -1,4 +1,4 @@
-//! The cost of other clients for those that propose: slow ones, and readers of the feed.
+//! Measures how much slow clients and readers of the change feed lower the throughput of proposals.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use crate::Load;
 use crate::server::Cluster;
 
-/// Clients that send a request byte by byte.
+/// The number of clients that send a request byte by byte. Also the number of readers of the change feed.
 const SLOW: usize = 1_000;
-/// Clients that never end their TLS handshake.
+/// The number of clients that never finish their TLS handshake.
 const HALF_OPEN: usize = 200;
-/// Pairs of a turn without slow clients and one with them.
+/// The number of pairs of measurements: one without the slow clients or feed readers, and one with them.
 const PAIRS: usize = 10;
-/// The pause before the next byte, and before a client that was disconnected returns.
+/// The pause of a slow client before it sends the next byte, and before it reconnects.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The time in which the slow clients connect, before anything is measured.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 
-/// Prints the rate of each pair, and the median of their ratios.
+/// Measures the throughput with and without slow clients. Prints the rates and their median ratio.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let load = &Load { production: true, ..load.clone() };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -38,7 +38,7 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     })
 }
 
-/// The same with readers of the feed, of one instance each.
+/// Measures the throughput with and without readers of the change feed. Each reader follows one instance.
 pub(crate) fn measure_watchers(load: &Load, dir: &Path) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
@@ -47,7 +47,7 @@ pub(crate) fn measure_watchers(load: &Load, dir: &Path) -> Result<()> {
     })
 }
 
-/// Prints the rate of each pair, and the median of their ratios. `start` starts the other clients.
+/// Measures the throughput alternately without and with the clients that `start` starts. Prints the rates and their median ratio.
 async fn pairs(
     cluster: &Cluster,
     load: &Load,
@@ -99,7 +99,7 @@ fn slow_clients(addresses: &[String], tls: &ClientTls, open: &Arc<AtomicUsize>) 
             let (connector, address, open) = (connector.clone(), address.clone(), Arc::clone(open));
             async move {
                 loop {
-                    // The servers may refuse or close these connections at any time.
+                    // Errors are ignored: a server may refuse or close the connection of a slow client at any time.
                     let _ = if number < SLOW {
                         send_slowly(&connector, &address, &open).await
                     } else {

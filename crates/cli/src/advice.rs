@@ -34,7 +34,7 @@ fn command_of(route: &str) -> Option<String> {
 mod tests {
     use super::for_command_line;
 
-    /// Q21: the hints of the command line named HTTP routes.
+    /// Regression test: the hints of the command line named HTTP routes (Q21).
     #[test]
     fn routes_become_commands_and_other_text_stays() {
         let table = [

@@ -64,7 +64,7 @@ impl Context {
         }
     }
 
-    /// A hint for an event or a state that this version of the machine does not have. `None`: the newest version.
+    /// A hint for an event or a state that this version of the machine does not have. Without `version`, the newest one is used.
     pub(crate) async fn similar_word(
         &self,
         machine: &str,
@@ -80,7 +80,7 @@ impl Context {
     }
 }
 
-/// A client for these flags. If it waits for an answer, the user reads the reason.
+/// Makes a client from the common flags, and starts a task that prints the reason when a call waits long for its answer.
 pub(crate) fn watched_client(
     common: &Common,
     retry: RetryPolicy,
@@ -99,14 +99,14 @@ pub(crate) struct Words {
 }
 
 impl Words {
-    /// Reads the canonical form, which has the events at `states.NAME.on.EVENT` and `on.EVENT`.
+    /// Collects the state and event names from the canonical JSON of a definition. Events are at `states.NAME.on.EVENT` and `on.EVENT`.
     pub(crate) fn of(definition: &MachineDefinition) -> Words {
         let mut words = Words { states: Vec::new(), events: Vec::new() };
         let Some(states) = definition.definition.get("states").and_then(|states| states.as_object()) else {
             return words;
         };
         words.states.extend(states.keys().cloned());
-        // Common transitions stand beside the states.
+        // Transitions that several states share are at the top level of the definition, so search there too.
         for place in states.values().chain([&definition.definition]) {
             let on = place.get("on").and_then(|on| on.as_object());
             words.events.extend(on.into_iter().flat_map(|on| on.keys().cloned()));
@@ -117,7 +117,7 @@ impl Words {
     }
 }
 
-/// The start of a suggestion, in the messages of the cluster too.
+/// The first words of a spelling suggestion, both in this program's hints and in the messages of the cluster.
 const GUESS: &str = "did you mean";
 
 /// A hint with the most similar name and a list of names. `None` if the word is a known name.

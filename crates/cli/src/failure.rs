@@ -47,7 +47,7 @@ impl Failure {
     /// The failure of a write. If the write was not accepted, the message says that nothing was changed.
     pub(crate) fn of_write(error: ClientError) -> Failure {
         let failure = Failure::from(error);
-        // Some answers of the cluster say it themselves.
+        // Do not add "Nothing was changed" if the message of the cluster already says so.
         if failure.exit != Exit::Unavailable || failure.what.contains("nothing was changed") {
             return failure;
         }
@@ -141,7 +141,7 @@ mod tests {
         }
     }
 
-    /// A user read "no leader is known: nothing was changed. Nothing was changed".
+    /// Regression test: the message said "nothing was changed" twice.
     #[test]
     fn a_write_that_was_not_accepted_says_once_that_nothing_was_changed() {
         for detail in ["no leader is known", "no leader is known: nothing was changed"] {

@@ -37,7 +37,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::stderr::note;
 
-/// Faster than the allocator of the C library: most allocations are freed by another thread.
+/// mimalloc is faster here than the allocator of the C library, because most allocations are freed by another thread.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     let Arguments { common, command } = match parsed {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() => {
-            // The message repeats arguments, which may contain escape sequences. So it goes through this program's own output.
+            // The error message quotes arguments, which may contain terminal escape sequences. So this program prints it escaped, instead of `clap`.
             let text =
                 error.render().to_string().replace("invalid digit found in string", "write a whole number");
             match text.trim_end().strip_prefix("error: ") {

@@ -38,7 +38,7 @@ impl Output {
         self.format == OutputFormat::Table
     }
 
-    /// One line, or several.
+    /// Writes `text` and a line feed to stdout. The text may have several lines.
     pub(crate) fn line(&mut self, text: &str) -> Result<(), Failure> {
         if self.closed {
             return Ok(());
@@ -89,7 +89,7 @@ impl Output {
     /// Shows a text in place of the last one. If the output is not a terminal, the texts follow each other.
     pub(crate) fn screen(&mut self, text: &str) -> Result<(), Failure> {
         if self.line_width.is_some() {
-            // To the first line, and clear the rest of the terminal.
+            // Move the cursor to the top left corner, and clear the terminal.
             let _ = write!(io::stdout(), "\x1b[H\x1b[J");
         }
         self.line(text)

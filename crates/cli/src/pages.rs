@@ -17,14 +17,14 @@ pub(crate) const PAGE_LEN: u32 = 1000;
 pub(crate) trait Page: Serialize {
     /// A row of the list.
     type Row: Serialize;
-    /// The place of the next page.
+    /// The cursor or revision at which the next page starts.
     type Next: Clone;
-    /// The rows, and the place of the next page.
+    /// The rows of this page, and the position at which the next page starts.
     fn parts(&mut self) -> (&mut Vec<Self::Row>, &mut Option<Self::Next>);
 }
 
-/// Requests and writes pages until there are `limit` rows. The format `json` is one document with all rows. If a table ends before the list does, this returns
-/// the place of the next page.
+/// Requests and writes pages until there are `limit` rows. The format `json` is one document with all rows. If `limit` cuts
+/// a table short, this returns the position of the next page.
 pub(crate) async fn show<P: Page>(
     context: &mut Context,
     limit: Option<u64>,

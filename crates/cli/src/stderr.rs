@@ -1,5 +1,5 @@
-//! Messages for people on stderr. If an import draws a progress bar, the bar is removed while a message is written: a line written over a bar would
-//! leave a dead copy of it.
+//! Messages for people on stderr. If a command draws a progress bar, the bar is removed while a message is written: a line
+//! written over a bar would leave a stale copy of it.
 
 use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
@@ -15,17 +15,17 @@ pub(crate) fn set_bar(bar: Option<&ProgressBar>) {
     *BAR.lock().unwrap_or_else(PoisonError::into_inner) = bar.cloned();
 }
 
-/// A message without a label.
+/// Writes a message to stderr, without a prefix such as `warning:`.
 pub(crate) fn note(text: &str) {
     write(None, text);
 }
 
-/// A warning.
+/// Writes a warning to stderr.
 pub(crate) fn warn(text: &str) {
     write(Some(("warning", YELLOW)), text);
 }
 
-/// An error, and advice if there is any.
+/// Writes an error to stderr, followed by the hint if there is one.
 pub(crate) fn error(text: &str, hint: Option<&str>) {
     write(Some(("error", RED)), text);
     if let Some(hint) = hint.filter(|hint| !hint.is_empty()) {

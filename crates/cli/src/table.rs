@@ -3,7 +3,7 @@
 use quorate_api::text::plain;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// Blanks between two columns.
+/// The number of spaces between two columns.
 const GAP: usize = 2;
 
 /// The widths of the columns on the first page of a table.
@@ -40,7 +40,7 @@ pub(crate) fn lines(
     rows.iter().flat_map(|row| row_lines(row, &places, line_width)).collect()
 }
 
-/// The place of a column within its row: the line, and the number of characters before it.
+/// The position of a column in a row that may span several lines: the line, and the number of characters before the column.
 #[derive(Copy, Clone, Debug)]
 struct Place {
     line: usize,
@@ -64,7 +64,7 @@ fn places(widths: &[usize], line_width: Option<usize>) -> Vec<Place> {
     places
 }
 
-/// The lines of one row. A cell that is longer than a line continues below itself.
+/// The lines of one row. A cell that is longer than a line wraps within its column.
 fn row_lines(row: &[String], places: &[Place], line_width: Option<usize>) -> Vec<String> {
     let mut lines = Vec::new();
     let lines_len = places.last().map_or(0, |place| place.line + 1);
@@ -117,7 +117,7 @@ fn wrapped(text: &str, room: usize) -> Vec<String> {
     lines
 }
 
-/// Cuts a line after the characters that fit, at least one. Returns the rest, if there is one.
+/// Shortens `line` to the width `room`, but keeps at least one character. Returns the removed rest, if there is one.
 fn cut(line: &mut String, room: usize) -> Option<String> {
     let mut width = 0;
     let ends = line.char_indices().skip(1).find(|(at, _)| {
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(told.join("\n"), expected.trim_matches('\n'));
     }
 
-    /// Q21: tables wider than the terminal were broken in the middle of a word.
+    /// Regression test: tables wider than the terminal were broken in the middle of a word (Q21).
     #[test]
     fn a_row_that_is_too_long_goes_on_below_and_keeps_its_words() {
         let head = ["NODE", "ROLE", "TERM", "ADDRESS"];

@@ -1,4 +1,4 @@
-//! Parses `MACHINE/ID`. The first `/` separates them, so an id may contain further ones.
+//! Parses `MACHINE/ID`. The first `/` is the separator, so an id may contain more slashes.
 
 use crate::failure::Failure;
 

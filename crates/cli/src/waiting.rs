@@ -9,17 +9,17 @@ use tokio::task::JoinSet;
 
 use crate::stderr::note;
 
-/// A command without an answer for this time looks for the reason.
+/// After this time without an answer, the program asks the nodes for their status to explain the delay.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// The time limit for a status of the cluster. The node itself waits one second for the other nodes.
+/// The timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The interval between two looks at the client.
+/// The interval between two checks of whether the client is waiting for an answer.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The maximum number of endpoints that are asked.
 const ASKED_MAX: usize = 16;
 
-/// Watches the calls of a client. If there is no answer for a second, this asks every endpoint for the status of the cluster and writes the reason
-/// to stderr, once for each silence.
+/// Watches the calls of a client. If there is no answer for a second, this asks every endpoint for the status of the cluster
+/// and writes the reason to stderr, once for each period without answers.
 pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: Duration) {
     let waits = || client.waiting().is_some_and(|time| time >= SILENCE_MAX);
     let timeout = humantime::format_duration(timeout);
@@ -29,7 +29,7 @@ pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: D
         }
         let answers = ask_all(&config, STATUS_TIMEOUT).await;
         if answers.iter().all(has_no_listener) {
-            // Most commands end now, because their attempts are used up, and their error says the same. An import goes on.
+            // No node listens. Most commands soon fail with exactly that error, so wait before reporting it. An import keeps retrying.
             tokio::time::sleep(SILENCE_MAX).await;
         }
         // The answer may have arrived in the meantime.
@@ -48,10 +48,10 @@ fn has_no_listener(answer: &StatusAnswer) -> bool {
     failures.iter().all(|failure| failure.kind == FailureKind::NoListener)
 }
 
-/// The answer of one endpoint.
+/// The answer of one endpoint to a request for the cluster status.
 pub(crate) type StatusAnswer = Result<ClusterStatus, ClientError>;
 
-/// The statuses among these answers.
+/// The cluster statuses of the successful `answers`.
 pub(crate) fn statuses(answers: &[StatusAnswer]) -> Vec<ClusterStatus> {
     answers.iter().filter_map(|answer| answer.as_ref().ok().cloned()).collect()
 }
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(told, "node 2 leads and has not answered yet");
     }
 
-    /// A user read "node 2 leads and has not answered yet" of a node that was dead: the others had not noticed its death yet.
+    /// Regression test: the message said "node 2 leads and has not answered yet" about a dead leader, before the other nodes had noticed its failure.
     #[test]
     fn a_leader_that_is_not_reached_does_not_lead() {
         let told = reason(&[Ok(status(Some(2), &[1, 3], &[2]))]);

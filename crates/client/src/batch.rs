@@ -13,9 +13,9 @@ use crate::client::Client;
 use crate::error::{ClientError, Failure, FailureKind};
 use crate::exchange::{Call, is_transient};
 
-/// The maximum number of lines in one request.
+/// The maximum number of creations and proposals in one batch request.
 pub const BATCH_LEN_MAX: usize = 1_000;
-/// The number of requests of a pipeline that are open at the same time.
+/// The maximum number of concurrent requests of a pipeline.
 const REQUESTS_MAX: usize = 16;
 
 impl Client {
@@ -23,7 +23,7 @@ impl Client {
     /// or a request id.
     ///
     /// # Errors
-    /// See [`ClientError`]. An error concerns all lines.
+    /// See [`ClientError`]. An error applies to the whole batch.
     pub async fn propose_all(&self, lines: &[BatchLine]) -> Result<Vec<BatchAnswer>, ClientError> {
         let repeatable = lines.iter().all(|line| line.key.is_some() || line.request.is_some());
         let mut body = Vec::with_capacity(128 * lines.len());
@@ -63,7 +63,7 @@ impl Client {
     }
 }
 
-/// See [`Client::pipeline`]. A clone is cheap. It ends when all clones are dropped.
+/// Combines concurrent proposals into batches; see [`Client::pipeline`]. A clone is cheap. The background task ends when all clones are dropped.
 #[derive(Clone, Debug)]
 pub struct Pipeline {
     lines: mpsc::Sender<Waiting>,
@@ -72,7 +72,7 @@ pub struct Pipeline {
 type Waiting = (BatchLine, oneshot::Sender<Result<LineOutcome, ClientError>>);
 
 impl Pipeline {
-    /// Sends a creation or a proposal and waits for its answer. Proposals to one instance must wait for each other.
+    /// Sends a creation or a proposal and waits for its answer. To keep the order of proposals to one instance, await each before the next.
     ///
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
@@ -84,7 +84,7 @@ impl Pipeline {
     }
 }
 
-/// Sends what has gathered whenever a request may be sent.
+/// The task of a pipeline: sends the queued proposals as one batch whenever fewer than `REQUESTS_MAX` requests are in flight.
 async fn gather(client: Client, mut waiting: mpsc::Receiver<Waiting>) {
     let places = Arc::new(Semaphore::new(REQUESTS_MAX));
     loop {
@@ -93,7 +93,7 @@ async fn gather(client: Client, mut waiting: mpsc::Receiver<Waiting>) {
             return;
         }
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        // More may have come in the meantime.
+        // More proposals may have been queued during the wait for the semaphore.
         while gathered.len() < BATCH_LEN_MAX
             && let Ok(more) = waiting.try_recv()
         {

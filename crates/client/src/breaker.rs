@@ -17,9 +17,9 @@ use std::time::Duration;
 pub struct BreakerPolicy {
     /// The number of failures in a row that opens the breaker. At least 1.
     pub failures_max: u32,
-    /// The duration of the first opening. It doubles with each further opening until a call succeeds.
+    /// How long the breaker stays open the first time. The time doubles each time it opens again, until a call succeeds.
     pub open_time_base: Duration,
-    /// The maximum duration of an opening.
+    /// The maximum time for which the breaker stays open.
     pub open_time_max: Duration,
 }
 
@@ -38,7 +38,7 @@ impl Default for BreakerPolicy {
 pub enum BreakerState {
     /// The endpoint gets calls.
     Closed,
-    /// The endpoint gets no calls until the opening ends.
+    /// The endpoint has failed repeatedly, and gets no calls for a while.
     Open,
     /// The endpoint gets one call, the probe, and no other call until the probe has ended.
     HalfOpen,
@@ -51,9 +51,9 @@ pub struct Breaker {
     state: BreakerState,
     /// Failures since the last success.
     failures_in_a_row: u32,
-    /// Openings since the last success. Invariant: 0 if and only if the state is `Closed`.
+    /// How often the breaker has opened since the last success. Invariant: 0 if and only if the state is `Closed`.
     openings: u32,
-    /// The end of the opening. In the state `HalfOpen`: the time after which the probe counts as lost.
+    /// In the state `Open`: the time from which a probe call is allowed. In `HalfOpen`: the time after which the probe counts as lost.
     until: Duration,
 }
 
@@ -78,7 +78,7 @@ impl Breaker {
     pub fn admits(&self, now: Duration) -> bool {
         match self.state {
             BreakerState::Closed => true,
-            // If the task of a probe is dropped, the probe never reports. So it has a time limit.
+            // A cancelled probe call never reports its result, so the state `HalfOpen` has a time limit too.
             BreakerState::Open | BreakerState::HalfOpen => now >= self.until,
         }
     }
@@ -95,14 +95,14 @@ impl Breaker {
         true
     }
 
-    /// The endpoint answered. An error answer counts too.
+    /// Records that the endpoint answered, even if with an error, and closes the breaker.
     pub fn on_success(&mut self) {
         self.state = BreakerState::Closed;
         self.failures_in_a_row = 0;
         self.openings = 0;
     }
 
-    /// There was no connection, or it broke.
+    /// Records that a call could not connect, lost its connection or timed out. This may open the breaker.
     pub fn on_failure(&mut self, now: Duration) {
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
         let opens = match self.state {
@@ -118,7 +118,7 @@ impl Breaker {
         }
     }
 
-    /// The duration of the present opening.
+    /// How long the breaker stays open this time: `open_time_base`, doubled for each reopening, at most `open_time_max`.
     fn open_time(&self) -> Duration {
         let doublings = self.openings.saturating_sub(1).min(16);
         self.policy.open_time_base.saturating_mul(1 << doublings).min(self.policy.open_time_max)

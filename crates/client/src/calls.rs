@@ -35,9 +35,9 @@ use crate::signing::{SignedPropose, SigningKey};
 /// The id of a write. If the same write is sent again with the same id, it is applied once, and the client gets the first answer again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestId {
-    /// `Idempotency-Key`. The cluster keeps the answer until newer answers need the space.
+    /// A key for the header `Idempotency-Key`. The cluster keeps the answer until newer answers need the space.
     Key(String),
-    /// `Quorate-Request`: a sequence in an open session.
+    /// A sequence number in an open session, sent in the header `Quorate-Request`.
     Session(SessionRequest),
 }
 
@@ -48,7 +48,7 @@ impl RequestId {
     }
 }
 
-/// The language of a definition.
+/// The file format of a machine definition.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum DefinitionFormat {
     /// `application/toml`.
@@ -63,7 +63,7 @@ pub struct WriteOptions {
     /// The request id. Without one the client does not repeat a call that may have been applied.
     pub request_id: Option<RequestId>,
     /// How long ago an earlier call sent the same request for the first time; zero if this call is the first. With this age the cluster can refuse a
-    /// request that it may have applied and forgotten. Without the age a key protects for 30 s.
+    /// request that it may have applied and forgotten. Without the age a key prevents duplicates only for 30 s.
     pub age: Duration,
     /// The name of the caller, for the history.
     pub actor: Option<String>,
@@ -78,11 +78,11 @@ pub struct WriteOptions {
 /// The filter and the page of a list of instances.
 #[derive(Clone, Default, Debug)]
 pub struct ListQuery {
-    /// Only those in this state.
+    /// Only instances in this state.
     pub state: Option<String>,
-    /// Only those that have been in their state for this time, the oldest first.
+    /// Only instances that have been in their state for at least this time, the oldest first.
     pub older_than: Option<Duration>,
-    /// Only those that fulfil this condition, as in `ctx.amount > 100`.
+    /// Only instances that fulfil this condition, as in `ctx.amount > 100`.
     pub condition: Option<String>,
     /// The maximum number of instances on the page.
     pub limit: Option<u32>,
@@ -90,7 +90,7 @@ pub struct ListQuery {
     pub cursor: Option<String>,
 }
 
-/// The longest wait of one request for an instance. Waiting costs the cluster nothing but the request.
+/// The maximum time for which one request of `take` waits for an instance. A longer wait is split into several requests.
 const WAIT_MAX: Duration = Duration::from_millis(800);
 
 impl Client {
@@ -114,7 +114,7 @@ impl Client {
         self.call(&call).await
     }
 
-    /// `GET /v1/machines`: one page.
+    /// `GET /v1/machines`: one page of the list of machines.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -142,7 +142,7 @@ impl Client {
         self.call(&call(Method::GET, path)).await
     }
 
-    /// `POST /v1/machines/{machine}/instances`.
+    /// `POST /v1/machines/{machine}/instances`: creates an instance.
     ///
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
@@ -156,7 +156,7 @@ impl Client {
         self.call(&write(path, create, options)?).await
     }
 
-    /// `POST /v1/machines/{machine}/instances/{id}/proposals`.
+    /// `POST /v1/machines/{machine}/instances/{id}/proposals`: proposes an event or a target state to an instance.
     ///
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
@@ -187,7 +187,7 @@ impl Client {
         self.call(&Call { body, repeatable: true, age: Some(options.age), ..call }).await
     }
 
-    /// `GET /v1/machines/{machine}/instances/{id}`.
+    /// `GET /v1/machines/{machine}/instances/{id}`: reads one instance.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -195,7 +195,7 @@ impl Client {
         self.call(&call(Method::GET, instance_path(machine, id))).await
     }
 
-    /// `GET /v1/machines/{machine}/instances`: one page.
+    /// `GET /v1/machines/{machine}/instances`: one page of the instances that match `query`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -213,8 +213,8 @@ impl Client {
         self.call(&call(Method::GET, path)).await
     }
 
-    /// `POST /v1/machines/{machine}/take`: moves the oldest instance of a state. If there is none, the call waits for one. A repeated call with the same request
-    /// id gets the same instance.
+    /// `POST /v1/machines/{machine}/take`: proposes an event to the oldest instance in a state. If there is none, the call
+    /// waits for one. A repeated call with the same request id gets the same instance.
     ///
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
@@ -227,7 +227,7 @@ impl Client {
     ) -> Result<TakeOutcome, ClientError> {
         let (until, mut after) = (Instant::now() + wait, None);
         loop {
-            // Shorter than the time limit of an attempt.
+            // The wait of each request must be shorter than the timeout of an attempt.
             let left = until.saturating_duration_since(Instant::now()).min(WAIT_MAX);
             let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
             let query = [("wait", wait), ("after", after.map(|after: u64| after.to_string()))];
@@ -283,7 +283,7 @@ impl Client {
         self.call(&Call { method: Method::DELETE, body: Bytes::new(), ..call }).await
     }
 
-    /// `GET /v1/machines/{machine}/migration`: where the instances of older versions would go.
+    /// `GET /v1/machines/{machine}/migration`: the states to which a migration would move the instances of older versions.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -321,7 +321,7 @@ impl Client {
         Ok(String::from_utf8_lossy(&self.answer(&call(Method::GET, path)).await?.body).into_owned())
     }
 
-    /// `GET /v1/machines/{machine}/count`.
+    /// `GET /v1/machines/{machine}/count`: the number of instances in each state.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -416,7 +416,7 @@ impl Client {
         self.change(&call).await
     }
 
-    /// `DELETE /v1/cluster/members/{node}`: removes a node for good.
+    /// `DELETE /v1/cluster/members/{node}`: removes a node permanently.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -495,7 +495,7 @@ impl Client {
         self.call(&Call { body: json(set)?, repeatable: true, ..call(Method::PUT, path) }).await
     }
 
-    /// `DELETE /v1/hooks/{name}`.
+    /// `DELETE /v1/hooks/{name}`: deletes a webhook.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -503,7 +503,7 @@ impl Client {
         self.call(&call(Method::DELETE, format!("/v1/hooks/{}", encode(name)))).await
     }
 
-    /// `GET /livez`: whether the node runs, with each check. If it does not, the error is `NotAccepted`.
+    /// `GET /livez`: the results of the liveness checks. If the node is not live, the error is `NotAccepted`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -512,7 +512,7 @@ impl Client {
         self.call(&Call { takes_timeout: false, ..call(Method::GET, path) }).await
     }
 
-    /// `GET /readyz`: whether the node can serve, with each check. If it cannot, the error is `NotAccepted`.
+    /// `GET /readyz`: the results of the readiness checks. If the node is not ready, the error is `NotAccepted`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -522,7 +522,7 @@ impl Client {
     }
 }
 
-/// `GET /v1/cluster`. `?timeout=` of this route is the time for which the node waits for the other members.
+/// The call `GET /v1/cluster`. It sends no `?timeout=`, because on this route that parameter sets how long the node waits for its peers.
 pub(crate) fn status_call() -> Call {
     Call { takes_timeout: false, ..call(Method::GET, "/v1/cluster".to_owned()) }
 }
@@ -547,7 +547,7 @@ pub(crate) fn call(method: Method, path: String) -> Call {
     }
 }
 
-/// A write. It is repeatable if it has a request id.
+/// Builds a POST call with the headers for `options`. The call is safe to retry if it has a request id.
 fn write<T: Serialize>(path: String, body: &T, options: &WriteOptions) -> Result<Call, ClientError> {
     let mut headers = Vec::new();
     match &options.request_id {
@@ -573,7 +573,7 @@ fn write<T: Serialize>(path: String, body: &T, options: &WriteOptions) -> Result
     Ok(Call { age, headers, body: json(body)?, repeatable, ..call(Method::POST, path) })
 }
 
-/// A header. `what` is its name for the caller, who need not know that it is sent as a header.
+/// Builds an HTTP header. If `value` is invalid, the error calls it `what`, because the caller does not know the header names.
 fn header(name: &'static str, what: &str, value: &str) -> Result<(HeaderName, HeaderValue), ClientError> {
     let value = HeaderValue::from_str(value).map_err(|_| {
         ClientError::Invalid(format!("invalid {what} {value:?}: use ASCII letters, digits and punctuation"))
@@ -627,5 +627,5 @@ pub fn encode(text: &str) -> String {
     encoded
 }
 
-/// The first size of the buffer for a body, in bytes.
+/// The initial capacity of the buffer for a request body, in bytes.
 const BODY_BYTES_ORDINARY: usize = 512;

@@ -41,11 +41,11 @@ struct Shared {
 struct Knowledge {
     endpoints: Endpoints,
     jitter: Jitter,
-    /// The endpoints that failed last time. If all circuit breakers are open, a call fails with these failures.
+    /// The last failure of each endpoint that has not answered since. If all circuit breakers are open, a call returns these failures.
     failures: Failures,
-    /// The number of open calls.
+    /// The number of calls in progress.
     calls_open: usize,
-    /// The time of the last answer, or of the first open call if that is later.
+    /// Since when the calls in progress have had no answer: the time of the last answer, or the start of the first call if that is later.
     waiting_since: Instant,
     /// The endpoints of nodes that were removed from the cluster.
     removed: BTreeSet<String>,
@@ -54,7 +54,7 @@ struct Knowledge {
 /// The last failure of each endpoint, by the position of the endpoint in the list.
 type Failures = BTreeMap<usize, Failure>;
 
-/// Counts a call while it is open.
+/// A guard that counts a call in `calls_open` until it is dropped.
 struct OpenCall<'a>(&'a Client);
 
 /// The state of one call.
@@ -62,9 +62,9 @@ struct Attempts {
     /// The start of the call.
     began: Instant,
     count: u32,
-    /// The end of the time limit.
+    /// The time at which the call times out. `None` if it has no timeout.
     deadline: Option<Instant>,
-    /// Whether an attempt may have been applied. This never becomes false again: if another attempt is refused, that says nothing about this one.
+    /// Whether any attempt may have been applied. It stays true: the refusal of a later attempt says nothing about an earlier attempt.
     unknown: bool,
     failures: Failures,
 }
@@ -73,7 +73,7 @@ impl Client {
     /// Makes a client. It connects with the first call.
     ///
     /// # Errors
-    /// If the list of endpoints is empty, or an endpoint needs TLS and there are no certificates, or others could read the token.
+    /// If the list of endpoints is empty, or an endpoint needs TLS and there are no certificates, or the token would cross the network unencrypted.
     pub fn new(config: ClientConfig) -> Result<Client, ConfigError> {
         if let Some(endpoint) =
             config.endpoints.iter().find(|one| one.needs_certificates() && config.tls.is_none())
@@ -108,13 +108,13 @@ impl Client {
         Ok(Client { shared: Arc::new(shared), call_timeout: config.call_timeout })
     }
 
-    /// The same client with another time limit for each call.
+    /// A clone of this client with a different timeout for each call.
     #[must_use]
     pub fn within(&self, call_timeout: Duration) -> Client {
         Client { shared: Arc::clone(&self.shared), call_timeout: Some(call_timeout) }
     }
 
-    /// All endpoints, for messages.
+    /// The addresses of all endpoints, separated by commas, for messages to the user.
     pub fn endpoint_list(&self) -> String {
         self.knowledge().endpoints.list()
     }
@@ -124,7 +124,7 @@ impl Client {
         self.knowledge().removed.iter().cloned().collect()
     }
 
-    /// How long the open calls have been without any answer. `None` if no call is open.
+    /// How long the calls in progress have waited without any answer. `None` if no call is in progress.
     pub fn waiting(&self) -> Option<Duration> {
         let knowledge = self.knowledge();
         (knowledge.calls_open > 0).then(|| knowledge.waiting_since.elapsed())
@@ -135,8 +135,8 @@ impl Client {
         read(call, &self.answer(call).await?)
     }
 
-    /// Sends a change of the cluster. Most changes must not be sent twice, and a node that hangs or is cut off would keep them until the timeout. So the client
-    /// first looks for a node that reaches the leader.
+    /// Sends a membership change or a leadership transfer. Most of them must not be sent twice, and a node that hangs or is
+    /// cut off would block them until the timeout. So the client first looks for a node that reaches the leader.
     pub(crate) async fn change<T: DeserializeOwned>(&self, call: &Call) -> Result<T, ClientError> {
         if self.knowledge().endpoints.len() == 1 {
             return self.call(call).await;
@@ -148,7 +148,7 @@ impl Client {
         Client { call_timeout, ..self.clone() }.call(call).await
     }
 
-    /// All endpoints, this one (`HOST:PORT`) first.
+    /// All endpoints, starting with `first` (`HOST:PORT`).
     pub(crate) fn endpoints_from(&self, first: &str) -> Vec<Endpoint> {
         let mut all = self.knowledge().endpoints.others("");
         all.sort_by_key(|(_, endpoint)| endpoint.authority() != first);
@@ -160,7 +160,7 @@ impl Client {
         &self.shared.retry
     }
 
-    /// The connections, for answers that do not fit into the memory.
+    /// Direct access to the HTTP connections, for streamed answers (backups and the change feed).
     pub(crate) fn exchange(&self) -> &Exchange {
         &self.shared.exchange
     }
@@ -247,7 +247,7 @@ impl Client {
                 }
                 Err(kind) => kind,
             };
-            // The other nodes would forward the call to the same leader. An overloaded cluster needs a pause.
+            // After status 429 (overloaded), back off instead of asking the other nodes: they would forward the call to the same leader.
             overloaded |= matches!(kind, FailureKind::Problem(429, _));
             let failure = Failure { endpoint: endpoint.authority().to_owned(), kind };
             self.note(position, &failure);
@@ -274,7 +274,7 @@ impl Client {
         attempts: &mut Attempts,
     ) -> bool {
         let time_left = attempts.time_left();
-        // A further attempt without time for its answer would only make the outcome unknown.
+        // Do not start a retry just before the deadline: it would time out and make the outcome unknown.
         let needed = if attempts.count == 0 { Duration::from_nanos(1) } else { ATTEMPT_TIME_MIN };
         if time_left.is_some_and(|left| left < needed) {
             return false;
@@ -290,7 +290,7 @@ impl Client {
         true
     }
 
-    /// An endpoint answered. The endpoints that were asked earlier and have not answered count as failed.
+    /// Records that the endpoint at `position` answered first. The endpoints whose attempts are still in flight count as failed.
     fn on_won(&self, position: usize, leads: Option<bool>, in_flight: &InFlight<'_>) {
         let now = self.shared.started.elapsed();
         let mut knowledge = self.knowledge();
@@ -333,7 +333,7 @@ impl Client {
     }
 
     fn knowledge(&self) -> MutexGuard<'_, Knowledge> {
-        // After a panic elsewhere the state may be out of date. It only decides which endpoint is asked first, so this does no harm.
+        // A poisoned lock is ignored: at worst, the state is out of date and the client asks another endpoint first.
         self.shared.knowledge.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -347,7 +347,7 @@ fn read<T: DeserializeOwned>(call: &Call, answer: &RawAnswer) -> Result<T, Clien
     })
 }
 
-/// Turns a [`Problem`] into an error. If an earlier attempt may have been applied, a refusal of this attempt does not change that.
+/// Turns a [`Problem`] into an error. If an earlier attempt may have been applied, a refusal becomes `ClientError::Unknown`.
 fn final_answer(call: &Call, answer: RawAnswer, attempts: &Attempts) -> Result<RawAnswer, ClientError> {
     if !answer.is_problem {
         return Ok(answer);
@@ -390,8 +390,8 @@ impl Attempts {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Keeps the last failure of an endpoint. The last attempt of a call often has only a few milliseconds. If it ends without an answer, the
-    /// endpoint's earlier answer tells the caller more.
+    /// Records the last failure of an endpoint. A timeout does not replace an earlier error answer, which tells the caller
+    /// more: the last attempt of a call often has very little time.
     fn note(&mut self, position: usize, failure: Failure) {
         let has_answered =
             self.failures.get(&position).is_some_and(|known| matches!(known.kind, FailureKind::Problem(..)));
@@ -416,7 +416,7 @@ impl Attempts {
     }
 }
 
-/// The minimum time for a further attempt.
+/// The client retries a call only if at least this time is left before its deadline.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(200);
-/// The time for the status of the other endpoints. A node waits one second for the other nodes.
+/// The timeout of a status request to the remaining endpoints. It exceeds the one second for which a node waits for its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);

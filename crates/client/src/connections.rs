@@ -24,7 +24,7 @@ use crate::config::ClientConfig;
 use crate::endpoint::Endpoint;
 use crate::error::FailureKind;
 
-/// One connection. If this is dropped, the connection closes after its present answer.
+/// The sending handle of one connection. If it is dropped, the connection closes after the current answer.
 pub(crate) type Sender = SendRequest<Full<Bytes>>;
 
 /// The connections to one endpoint.
@@ -34,7 +34,7 @@ pub(crate) struct Connections {
     connector: HttpsConnector<HttpConnector>,
     url: Uri,
     host: HeaderValue,
-    /// The connections without a request, each with the time of its last answer. The oldest is the first.
+    /// The idle connections, each with the time of its last answer, the oldest first.
     idle: Mutex<VecDeque<(Sender, Instant)>>,
     idle_len_max: usize,
     idle_timeout: Duration,
@@ -78,13 +78,13 @@ impl Connections {
                 }
             }
         }
-        // The box keeps the future of the other requests small.
+        // `connect` has a large future. Boxing it keeps the future of `send` small for requests that reuse a connection.
         let mut sender = Box::pin(self.connect()).await.map_err(|error| unreachable(&*error))?;
         let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
         Ok((response, sender))
     }
 
-    /// Keeps a connection whose answer was read completely.
+    /// Returns a connection to the idle pool after its answer was read completely.
     pub(crate) fn keep(&self, sender: Sender) {
         let mut idle = self.idle();
         idle.push_back((sender, Instant::now()));
@@ -109,19 +109,19 @@ impl Connections {
         // The task ends when the sender is dropped or the node closes the connection.
         let task = tokio::spawn(connection);
         if let Err(closed) = sender.ready().await {
-            // The task knows the reason, for example a refused certificate.
+            // The connection task has the reason why the connection closed, for example a refused certificate.
             return Err(task.await?.err().unwrap_or(closed).into());
         }
         Ok(sender)
     }
 
     fn idle(&self) -> MutexGuard<'_, VecDeque<(Sender, Instant)>> {
-        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
+        // A poisoned lock is ignored: each change of the queue is a single operation, so a panic cannot leave it inconsistent.
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// There is no connection, so nothing was sent.
+/// Classifies an error that occurred while connecting. No request was sent.
 fn unreachable(error: &(dyn Error + 'static)) -> FailureKind {
     if let Some(TlsFailure { reason, .. }) = tls_failure(error) {
         return FailureKind::Unreachable(reason);

@@ -1,4 +1,4 @@
-//! The download of a backup: an answer that is too large for the memory.
+//! The download of a backup. It is streamed, because a backup may not fit into memory.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Client {
                 Ok(body) => {
                     return Ok(Download { endpoint: endpoint.authority().to_owned(), body, patience });
                 }
-                // Another node would refuse it too.
+                // A client error (4xx except 429) is final: every other node would refuse the request too.
                 Err(FailureKind::Problem(status @ (400..=428 | 430..=499), problem)) => {
                     let endpoint = endpoint.authority().to_owned();
                     return Err(ClientError::Refused { endpoint, status, problem });

@@ -12,7 +12,7 @@ use crate::error::ConfigError;
 pub struct Endpoint {
     /// `HOST:PORT`.
     authority: String,
-    /// Whether to use TLS. `None`: if the client has certificates.
+    /// Whether to use TLS. `None` if the address has no scheme: then TLS is used if the client has certificates.
     encrypted: Option<bool>,
 }
 
@@ -51,7 +51,7 @@ impl Endpoint {
         Ok(Endpoint { authority: with_port, encrypted })
     }
 
-    /// Reads a list separated by commas.
+    /// Parses a comma-separated list of endpoints.
     ///
     /// # Errors
     /// If an endpoint is invalid, or the list is empty.
@@ -70,13 +70,13 @@ impl Endpoint {
         &self.authority
     }
 
-    /// The address as a URL, for a client that has certificates or not.
+    /// The address as a URL. If the endpoint was given without a scheme, `has_certificates` selects `https`.
     pub(crate) fn url(&self, has_certificates: bool) -> String {
         let scheme = if self.encrypted.unwrap_or(has_certificates) { "https" } else { "http" };
         format!("{scheme}://{}", self.authority)
     }
 
-    /// Whether requests to this endpoint could be read on the network.
+    /// Whether requests to this endpoint would cross the network unencrypted: no TLS, and no loopback address.
     pub(crate) fn is_open(&self, has_certificates: bool) -> bool {
         let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -84,7 +84,7 @@ impl Endpoint {
         !is_here && !self.encrypted.unwrap_or(has_certificates)
     }
 
-    /// Whether the user asked for TLS.
+    /// Whether the endpoint was given with `https://`.
     pub(crate) fn needs_certificates(&self) -> bool {
         self.encrypted == Some(true)
     }
@@ -102,7 +102,7 @@ pub struct Endpoints {
     all: Vec<(Endpoint, Breaker)>,
     /// The position of the endpoint that gets the next call.
     preferred: Option<usize>,
-    /// The position of the next endpoint in turn.
+    /// The position of the next endpoint in round-robin order.
     next: usize,
 }
 
@@ -135,20 +135,20 @@ impl Endpoints {
         &self.all[position].0
     }
 
-    /// All endpoints except this one (`HOST:PORT`), with their positions.
+    /// All endpoints except `authority` (`HOST:PORT`), with their positions.
     pub fn others(&self, authority: &str) -> Vec<(usize, Endpoint)> {
         let all = self.all.iter().map(|(endpoint, _)| endpoint.clone()).enumerate();
         all.filter(|(_, endpoint)| endpoint.authority != authority).collect()
     }
 
-    /// All addresses, for messages.
+    /// The addresses of all endpoints, separated by commas, for messages to the user.
     pub fn list(&self) -> String {
         let names = self.all.iter().map(|(endpoint, _)| endpoint.authority.as_str());
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// Chooses the endpoint for a call at `now`: the preferred one, or the next one in turn. Endpoints in `tried` and endpoints with an open circuit breaker are
-    /// passed over. `None` if no endpoint is left.
+    /// Chooses the endpoint for a call at `now`: the preferred one, or the next one in turn. Endpoints in `tried` and
+    /// endpoints with an open circuit breaker are skipped. `None` if no endpoint is left.
     pub fn choose(&mut self, now: Duration, tried: &[bool]) -> Option<usize> {
         let open = |position: usize, all: &[(Endpoint, Breaker)]| {
             !tried.get(position).copied().unwrap_or(false) && all[position].1.admits(now)
@@ -162,7 +162,7 @@ impl Endpoints {
         self.all[chosen].1.enter(now).then_some(chosen)
     }
 
-    /// The endpoint answered. An error answer counts too.
+    /// Records that the endpoint at `position` answered, even if with an error. This closes its circuit breaker.
     pub fn on_answer(&mut self, position: usize) {
         self.all[position].1.on_success();
     }

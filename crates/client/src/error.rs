@@ -1,4 +1,4 @@
-//! The errors of a call. They differ by the caller's next step, and each message says what failed, why, and how to go on.
+//! The errors of a call. There is one variant for each reaction of the caller, and each message says what failed, why, and what to do.
 
 use quorate_api::problem::{Fate, Problem};
 
@@ -6,9 +6,9 @@ use quorate_api::problem::{Fate, Problem};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invalid endpoint `{endpoint}`: {why}")]
 pub struct ConfigError {
-    /// The text that was given.
+    /// The invalid endpoint, as the user wrote it.
     pub endpoint: String,
-    /// The reason.
+    /// Why the endpoint is invalid.
     pub why: String,
 }
 
@@ -41,15 +41,15 @@ pub enum ClientError {
         endpoint: String,
         /// The HTTP status.
         status: u16,
-        /// The reason.
+        /// The error document of the node, with the reason for the refusal.
         problem: Box<Problem>,
     },
     /// The answer does not come from a Quorate server. A write may have been applied.
     #[error("{endpoint} did not answer as a Quorate server does: {detail}")]
     Malformed {
-        /// The address.
+        /// The address that sent the malformed answer.
         endpoint: String,
-        /// The fault in the answer.
+        /// Why the answer could not be parsed.
         detail: String,
         /// Whether the call may have been applied.
         fate: Fate,
@@ -71,7 +71,7 @@ impl ClientError {
     pub fn hint(&self) -> Option<String> {
         match self {
             ClientError::NotAccepted { failures, .. } => failures.first().and_then(Failure::hint),
-            // Not the hint of the last failure: that attempt may have been refused, although an earlier one was applied.
+            // The hint of the last failure could mislead: the last attempt may have been refused although an earlier attempt was applied.
             ClientError::Unknown { .. } => {
                 Some("it may have been applied: look at the state before you repeat it".to_owned())
             }
@@ -100,7 +100,7 @@ pub struct Failure {
 pub enum FailureKind {
     /// The connection was refused: no program listens at this address.
     NoListener,
-    /// There was no connection for another reason.
+    /// The client could not connect, for a reason other than "connection refused". The text is the reason.
     Unreachable(String),
     /// There was no answer in this time, in milliseconds.
     TimedOut(u128),
@@ -127,7 +127,7 @@ impl Failure {
         }
     }
 
-    /// Whether the endpoint is broken. A node that answers "not now" is not.
+    /// Whether the failure counts for the endpoint's circuit breaker. Connection errors and timeouts count; error answers do not.
     pub(crate) fn is_the_endpoints(&self) -> bool {
         match self.kind {
             FailureKind::NoListener

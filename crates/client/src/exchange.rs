@@ -17,7 +17,7 @@ use crate::endpoint::Endpoint;
 use crate::error::FailureKind;
 use crate::token::Token;
 
-/// A call. It can be sent several times.
+/// The HTTP request of one client call. Retries send it again.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) method: Method,
@@ -26,11 +26,11 @@ pub(crate) struct Call {
     pub(crate) content_type: &'static str,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) body: Bytes,
-    /// For a request with a key: its age at the start of this call (see [`QUORATE_AGE_MS`]).
+    /// For a request with an idempotency key: how long before this call it was first sent (see [`QUORATE_AGE_MS`]).
     pub(crate) age: Option<Duration>,
     /// Whether the call may be applied twice without a second effect: it only reads, is idempotent, or has a request id.
     pub(crate) repeatable: bool,
-    /// Whether `?timeout=` of this route is the time limit for the answer.
+    /// Whether the client sends its remaining time as `?timeout=`. Some routes lack this parameter or give it another meaning.
     pub(crate) takes_timeout: bool,
 }
 
@@ -46,7 +46,7 @@ impl Call {
     }
 }
 
-/// The times of a call when an attempt is sent.
+/// The elapsed and the remaining time of a call, at the moment when an attempt is sent.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Times {
     /// The time since the start of the call.
@@ -55,7 +55,7 @@ pub(crate) struct Times {
     pub(crate) left: Option<Duration>,
 }
 
-/// An answer with any status.
+/// An HTTP response with any status code, whose body is not parsed yet.
 #[derive(Clone, Debug)]
 pub(crate) struct RawAnswer {
     pub(crate) endpoint: String,
@@ -104,7 +104,7 @@ impl Exchange {
         }
     }
 
-    /// Sends a read once and returns the body of a successful answer before it has arrived.
+    /// Sends a read request once. If the status is a success, returns the body as a stream.
     pub(crate) async fn open(
         &self,
         endpoint: &Endpoint,
@@ -171,7 +171,7 @@ impl Exchange {
 }
 
 impl RawAnswer {
-    /// A failure if a retry may help: the node cannot serve the call now, or a proxy answered in its place.
+    /// Turns the answer into a failure if a retry may help: the node cannot serve the call now, or the answer comes from a proxy.
     fn unless_transient(self) -> Result<RawAnswer, FailureKind> {
         let problem = match serde_json::from_slice::<Problem>(&self.body) {
             Ok(problem) if self.is_problem => problem,
@@ -185,7 +185,7 @@ impl RawAnswer {
     }
 }
 
-/// Whether a retry may help. Unknown codes are final. So is every answer that says that the call was applied: a failure of another attempt would hide this.
+/// Whether a retry may help. False for unknown error codes. Also false if the call was applied, because a failed retry would hide that fact.
 pub(crate) fn is_transient(problem: &Problem) -> bool {
     problem.fate != Fate::Applied
         && matches!(
@@ -204,7 +204,8 @@ pub(crate) fn is_transient(problem: &Problem) -> bool {
 fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKind> {
     let mut uri = call.path.clone();
     if let Some(left) = times.left.filter(|_| call.takes_timeout) {
-        // The node gets 90% of the time, or 50 ms less. So its answer, which says whether the call was accepted, arrives before the client gives up.
+        // The node's timeout is 10% shorter than the client's, and at least 50 ms shorter. So its answer, which says whether
+        // the call was accepted, arrives before the client gives up.
         let separator = if call.path.contains('?') { '&' } else { '?' };
         uri.push_str(&format!(
             "{separator}timeout={}ms",
@@ -212,7 +213,7 @@ fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKin
         ));
     }
     let mut builder = Request::builder().method(call.method.clone()).uri(uri);
-    // The server needs this header also without a body: a web page of another origin cannot send it.
+    // The server requires `Content-Type` even on a write without a body, as a protection against requests from web pages of other origins.
     if !call.only_reads() {
         builder = builder.header(CONTENT_TYPE, HeaderValue::from_static(call.content_type));
     }
@@ -222,11 +223,11 @@ fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKin
     if let Some(age) = call.age {
         builder = builder.header(QUORATE_AGE_MS, (age + times.elapsed).as_millis().to_string());
     }
-    // All parts were checked before, so this does not fail. If it does, nothing was sent.
+    // The path and the headers were validated before, so building the request should not fail. If it fails, nothing was sent.
     builder
         .body(Full::new(call.body.clone()))
         .map_err(|error| FailureKind::Unreachable(format!("the request cannot be written: {error}")))
 }
 
-/// The minimum time for the way of an answer.
+/// The minimum time that is reserved for an answer to travel from the node to the client.
 const ANSWER_TIME_MIN: Duration = Duration::from_millis(50);

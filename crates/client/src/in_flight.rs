@@ -13,7 +13,7 @@ type Ended = (usize, Endpoint, Result<RawAnswer, FailureKind>);
 
 type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;
 
-/// Open attempts. Dropping this cancels them.
+/// The attempts of one call that still wait for an answer. Dropping this value cancels them.
 #[derive(Default)]
 pub(crate) struct InFlight<'a> {
     attempts: Vec<(usize, Attempt<'a>)>,

@@ -33,7 +33,7 @@ impl RetryPolicy {
         RetryPolicy { attempts_max: 1, ..RetryPolicy::default() }
     }
 
-    /// The maximum delay after this number of failed rounds over all endpoints, from 1.
+    /// The upper bound of the backoff delay after all endpoints have failed `failed_rounds` times (1 or more).
     pub fn delay_bound(&self, failed_rounds: u32) -> Duration {
         let doublings = failed_rounds.saturating_sub(1).min(20);
         self.delay_base.saturating_mul(1 << doublings).min(self.delay_max)
@@ -50,19 +50,19 @@ pub fn may_repeat(fate: Fate, repeatable: bool) -> bool {
     }
 }
 
-/// The random delays: SplitMix64.
+/// The random number generator (SplitMix64) for the delays between retries.
 #[derive(Debug)]
 pub struct Jitter {
     state: u64,
 }
 
 impl Jitter {
-    /// With a random seed.
+    /// A generator with a random seed.
     pub fn from_entropy() -> Jitter {
         Jitter { state: entropy() }
     }
 
-    /// With this seed, for tests.
+    /// A generator with a fixed seed, for tests.
     pub fn seeded(seed: u64) -> Jitter {
         Jitter { state: seed }
     }

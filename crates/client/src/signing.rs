@@ -16,7 +16,7 @@ pub struct SigningKey {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct KeyFile {
-    /// The principal.
+    /// The name of the principal that owns the key.
     name: String,
     /// The cluster that knows the public key.
     cluster: String,
@@ -61,7 +61,7 @@ impl SigningKey {
     /// Reads the content of a key file.
     ///
     /// # Errors
-    /// If it is no key file. The message does not repeat the content.
+    /// If `text` is not a valid key file. The message does not repeat the content.
     pub fn read(text: &str) -> Result<SigningKey, String> {
         SigningKey::new(serde_json::from_str(text).map_err(|_| NO_KEY.to_owned())?)
     }

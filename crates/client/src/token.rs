@@ -10,14 +10,14 @@ impl Token {
     /// Reads a token.
     ///
     /// # Errors
-    /// If it is empty, or has characters that no token has. The message does not repeat them.
+    /// If `text` is empty or has characters other than visible ASCII. The message does not quote the text.
     pub fn parse(text: &str) -> Result<Token, String> {
         let text = text.trim();
         if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("a token has only ASCII letters, digits and punctuation; copy the whole output of `quorate token create`".to_owned());
         }
         let mut value = HeaderValue::try_from(format!("Bearer {text}")).map_err(|error| error.to_string())?;
-        // `Debug` prints "Sensitive" in place of such a value.
+        // Hide the token: `Debug` prints "Sensitive" instead of the header value.
         value.set_sensitive(true);
         Ok(Token(value))
     }

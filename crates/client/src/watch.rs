@@ -1,4 +1,4 @@
-//! Follows the feed. If a connection breaks, the client continues on another node after the last event.
+//! Follows the change feed of a cluster. If a connection breaks, the client continues on another node after the last event.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,13 +23,13 @@ pub struct Watch {
     filter: EventFilter,
     position: Option<Position>,
     open: Option<(String, Incoming)>,
-    /// The part of the text that was not read yet.
+    /// Received bytes of the event stream that are not parsed yet.
     text: Vec<u8>,
     ready: VecDeque<Event>,
     failed_rounds: u32,
 }
 
-/// The end of a feed.
+/// The `data` field of a server-sent event: a change, or the error that ends the stream.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Data {
@@ -54,12 +54,12 @@ impl Client {
 }
 
 impl Watch {
-    /// The last position. A new [`Client::watch`] from here misses nothing.
+    /// The position up to which the change feed was read. A new [`Client::watch`] from this position misses no event.
     pub fn position(&self) -> Option<Position> {
         self.position
     }
 
-    /// The next event. Waits until there is one, also while no node answers. If this is cancelled, no event is lost.
+    /// The next event. Waits until there is one, even while no node answers. If this is cancelled, no event is lost.
     ///
     /// # Errors
     /// `Refused` with the code `compacted`: the events after the position are no longer kept. Read the present state, and watch from now on.
@@ -73,7 +73,7 @@ impl Watch {
                 self.connect().await?;
                 continue;
             };
-            // A node that lives sends its position from time to time.
+            // A healthy node sends its feed position periodically, so a timeout means that the client must reconnect.
             match tokio::time::timeout(PATIENCE, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     let endpoint = endpoint.clone();
@@ -85,7 +85,7 @@ impl Watch {
         }
     }
 
-    /// Reads the complete parts of the text.
+    /// Parses all complete server-sent events in the receive buffer.
     fn read(&mut self, endpoint: &str) -> Result<(), ClientError> {
         while let Some(end) = self.text.windows(2).position(|two| two == b"\n\n") {
             let part: Vec<u8> = self.text.drain(..end + 2).collect();
@@ -101,14 +101,14 @@ impl Watch {
                     let (endpoint, status) = (endpoint.to_owned(), problem.meaning().status);
                     return Err(ClientError::Refused { endpoint, status, problem: Box::new(problem) });
                 }
-                // The node stops, or is newer than this client.
+                // Reconnect: the node has ended the stream, or has sent data that this client cannot parse (it may be a newer version).
                 Some(Ok(Data::End(_)) | Err(_)) => self.open = None,
             }
         }
         Ok(())
     }
 
-    /// Connects to the next node that has the feed.
+    /// Opens the change feed on the first endpoint that serves it.
     async fn connect(&mut self) -> Result<(), ClientError> {
         self.text.clear();
         let EventFilter { machine, id, state } = self.filter.clone();
@@ -133,7 +133,7 @@ impl Watch {
         }
         self.failed_rounds += 1;
         if self.position.is_none() {
-            // The events between two attempts would be lost unnoticed.
+            // Do not retry without a feed position to resume from: the events until the next attempt would be lost unnoticed.
             let attempts = u32::try_from(failures.len()).unwrap_or(u32::MAX);
             return Err(ClientError::NotAccepted { attempts, failures });
         }
@@ -143,5 +143,5 @@ impl Watch {
     }
 }
 
-/// The longest time without a byte from a node.
+/// The idle timeout of the change feed: after this time without a byte, the client gives up the connection.
 const PATIENCE: Duration = Duration::from_secs(12);

@@ -10,7 +10,7 @@
 //!   time for this, a node that has just started neither votes nor stands for election until all other voters have accepted it, or an
 //!   election timeout has passed.
 //!
-//! A node that knows of its loss is *behind*. It writes that down beside its term and vote. From then on it neither votes nor stands for
+//! A node that knows of its loss is *behind*. It persists this flag with its term and vote. From then on it neither votes nor stands for
 //! election, and the leader does not count it, but it receives entries as usual. It is no longer behind when it durably holds all entries
 //! that the leader held when the leader first heard of this loss. They include every entry that was committed with the help of a lost
 //! acknowledgement. This is also true if the leader counts a lost acknowledgement shortly before it hears of the loss.
@@ -31,7 +31,8 @@ use crate::state::Greeting;
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
-    /// Begins the wait of a node that has just started. If the node was behind before the start, its loss gets a new number.
+    /// Starts the wait in which a newly started node does not vote, so that peers can report that its data folder is an older copy. A node
+    /// that was already behind gives its data loss a new number.
     pub(crate) fn begin_greeting(&mut self) {
         if self.hard_state.behind {
             return self.draw_loss();
@@ -42,7 +43,8 @@ impl Raft {
         }
     }
 
-    /// A peer has accepted the connection of this node, so it knows of no newer start.
+    /// Handles a peer that has accepted this node's connection, and so knows no newer start of this node. Once all other voters have
+    /// accepted the connection, this node stops waiting and may vote.
     pub(crate) fn on_accepted(&mut self, by: NodeId) {
         let voters = self.other_voters();
         if let Some(greeting) = &mut self.greeting
@@ -56,28 +58,28 @@ impl Raft {
         }
     }
 
-    /// A peer knows a newer start of this node, so the data folder is an older copy.
+    /// Marks this node as behind: a peer remembers a later start of this node, so this node's data folder is an older copy.
     pub(crate) fn on_older_copy(&mut self) {
         if !self.hard_state.behind {
             self.note_loss();
         }
     }
 
-    /// A peer knows this node with other data, or has removed it. If the log holds nothing but the bootstrap entry, the data of this node was
-    /// deleted. Several such nodes could elect a leader among them, and begin an empty cluster beside the one that has the data.
+    /// A peer knows this node with another data folder, or has removed it. If the log holds nothing but the bootstrap entry, the data of this node
+    /// was deleted. Several such nodes could elect a leader among them, and begin an empty cluster beside the one that has the data.
     pub(crate) fn on_disowned(&mut self) {
         if self.log.last == EntryId::new(0, 1) {
             self.on_older_copy();
         }
     }
 
-    /// Whether old copies of data folders allow a vote for `candidate`. A node that is behind may vote for the only other voter: both
-    /// voters were needed for each commit, so the other one holds all committed entries.
+    /// Whether this node may vote for `candidate`: not during the wait after a start, and not while it is behind. Exception: a node that is
+    /// behind may vote for the only other voter. Each commit needed both voters, so the other voter holds all committed entries.
     pub(crate) fn may_vote_for(&self, candidate: NodeId) -> bool {
         self.may_stand() || self.greeting.is_none() && self.other_voters() == [candidate]
     }
 
-    /// Whether old copies of data folders allow this node to stand for election.
+    /// Whether this node may stand for election: the wait after its start is over, and it is not known to have lost acknowledged entries.
     pub(crate) fn may_stand(&self) -> bool {
         self.greeting.is_none() && (!self.hard_state.behind || planted::is(Bug::OlderCopyVotes))
     }
@@ -87,16 +89,17 @@ impl Raft {
         self.hard_state.behind
     }
 
-    /// Whether this node is behind and its disk says so.
+    /// Whether this node is behind (it has lost acknowledged entries), and has persisted that flag.
     pub fn is_behind_durably(&self) -> bool {
         let is_written = self.log.writes.0.front().is_none_or(|write| write.number > self.hard_state_write);
         self.hard_state.behind && !self.hard_state_is_new && is_written
     }
 
-    /// The leader names the last entry that this node has acknowledged in this term. If this node is behind, the leader also names the entry
-    /// `loss.through` that it must hold to count again. Returns false if the acknowledged entry is missing.
+    /// Checks that the log contains `held`, the last entry that this node has acknowledged to the leader in this term. Returns false if the
+    /// entry is missing. A node that is behind counts in quorums again only after it has persisted the entry `loss.through`.
     ///
-    /// The node believes in its loss only if the leader shows its seal. A new leader has no seal until this node has answered a heartbeat.
+    /// The node marks itself as behind only if `seal` is the keyed hash that the node gave to this leader. A new leader has no seal until
+    /// the node has answered a heartbeat.
     pub(crate) fn check_held(&mut self, held: EntryId, seal: u64, loss: Option<Loss>) -> bool {
         if !self.agrees_at(held) && !planted::is(Bug::LossNotNoticed) {
             if seal == self.seal(self.hard_state.term) {
@@ -119,12 +122,13 @@ impl Raft {
         true
     }
 
-    /// The number that this node gives to the leader of a term. The node still recognises it after it has lost entries.
+    /// The keyed hash of `term` that this node sends to the leader. The node can verify it even after it has lost entries.
     pub(crate) fn seal(&self, term: Term) -> u64 {
         seal(self.config.seal_key, [term.0, 0])
     }
 
-    /// Refuses a leader of `term` that names an acknowledged entry which this node does not hold, with a seal that is not from this node.
+    /// The reason to refuse a forged heartbeat, if any: the heartbeat claims that this node has acknowledged `held`, but the log lacks that
+    /// entry, and this node did not create `seal`.
     pub(crate) fn refute_held(&self, term: Term, held: EntryId, seal: u64) -> Option<&'static str> {
         let is_forged = !self.agrees_at(held) && seal != 0 && seal != self.seal(term);
         is_forged.then_some("the sender names an acknowledgement that this node never gave")
@@ -135,8 +139,7 @@ impl Raft {
         id.index <= self.log.base.index || self.log.term_at(id.index) == Some(id.term)
     }
 
-    /// This node has lost something that it had promised to keep. Promises that have not left yet are dropped, because one of them may be a
-    /// vote.
+    /// Marks this node as behind: it has lost acknowledged data. Unsent messages that wait for a write are dropped, because one may be a vote.
     fn note_loss(&mut self) {
         self.draw_loss();
         if self.hard_state.behind {
@@ -145,7 +148,7 @@ impl Raft {
         self.hard_state.behind = true;
         self.hard_state_is_new = true;
         self.promises.clear();
-        // A vote that has not left yet was dropped with the promises, so the node has not given it.
+        // Forget a vote that was not handed to the disk yet: its message was just dropped, so no peer has seen the vote.
         let (term, vote) = self.vote_handed;
         self.hard_state.vote = vote.filter(|_| term == self.hard_state.term);
         self.out.facts.push(Fact::Behind { last: self.log.last });
@@ -154,23 +157,24 @@ impl Raft {
         }
     }
 
-    /// Gives the loss a new number, so that the leader's answers to an earlier loss do not count.
+    /// Gives this node's data loss a new random number, so that the leader's answers about an earlier loss are ignored. Also restarts the
+    /// wait in which the node does not vote.
     fn draw_loss(&mut self) {
         self.loss = 1 + self.rng.below(LOSS_NUMBER_MAX);
         let left_ticks = self.config.election_timeout_ticks;
         self.greeting = Some(Greeting { left_ticks, accepted_by: BTreeSet::new() });
     }
 
-    /// A peer reports to this leader in its answer to `round` that it is behind, or (`number` 0) that it is not.
+    /// Handles the loss number in a peer's response to heartbeat `round`: above 0 if the peer has lost acknowledged entries, else 0.
     pub(crate) fn on_loss_told(&mut self, from: NodeId, round: u64, number: u64) {
         let last = self.log.last;
         let Some(progress) = self.role.peer_mut(from) else { return };
         if progress.on_loss_told(round, number, last) && number == 0 {
-            // The peer counts again, with everything that it has acknowledged since.
+            // The peer has caught up, so its acknowledgements count for the commit index again.
             self.advance_commit();
         }
     }
 }
 
-/// Below the bound of all numbers on the wire.
+/// The highest random number that identifies a data loss. It is below `NUMBER_MAX`, so the codec accepts it.
 const LOSS_NUMBER_MAX: u64 = 1 << 61;

@@ -2,9 +2,9 @@
 //! (4.1).
 //!
 //! Only one change is under way at a time, and none begins before an entry of the leader's own term is committed. Otherwise two leaders of
-//! different terms could each change one voter and split the cluster (the bug of 2015). The next leader completes an unfinished change: it
-//! leaves a joint membership once that is committed, and promotes learners that have caught up. A leader that is removed hands over and
-//! steps down when the membership without it is committed.
+//! different terms could each change one voter and split the cluster (a bug in Raft, found in 2015). The next leader completes an
+//! unfinished change: it leaves a joint membership once that is committed, and promotes learners that have caught up. A leader that is
+//! removed hands over and steps down when the membership without it is committed.
 
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ impl Raft {
         assert!(before.is_none(), "one change at a time");
     }
 
-    /// The first membership that a change leads to, if the change is allowed now.
+    /// Checks that `change` is allowed now, and returns the membership to append; `None` if there is nothing to change.
     fn admit_change(&self, change: &Change) -> Result<Option<Membership>, ClusterRefusal> {
         let RoleState::Leader(leader) = &self.role else {
             return Err(ClusterRefusal::NotLeader { leader: self.leader() });
@@ -188,7 +188,7 @@ impl Raft {
             .map(|(learner, _)| *learner)
     }
 
-    /// Time has passed for learners that catch up and for removed nodes.
+    /// Advances the timers of learners that are catching up, and of removed nodes to which the leader still sends.
     pub(crate) fn on_changes_tick(&mut self, elapsed: u64) {
         let (timeout, last) = (self.config.election_timeout_ticks, self.log.last.index);
         let is_committed = self.is_membership_committed();

@@ -14,7 +14,7 @@ use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, Term};
 
 impl Raft {
-    /// The reason why no correct peer sends this message to this node, if there is one.
+    /// Checks a received message. If a correct peer could not have sent it, returns the reason.
     pub(crate) fn refute(&self, from: NodeId, term: Term, message: &Message) -> Option<&'static str> {
         if term > self.term_max() && !planted::is(Bug::TermOfAnyHeight) {
             return Some("the term is higher than elections can have brought it");
@@ -67,19 +67,19 @@ impl Raft {
     }
 
     /// The highest term that a peer may claim. It depends on the time alone, so all nodes agree on it. A node that was away follows the
-    /// others even if a hostile member has raised the term as far as possible, and there is always room for further elections.
+    /// others even if a hostile member has raised the term as far as possible, and higher terms become available for further elections.
     pub(crate) fn term_max(&self) -> Term {
         let by_time = (self.wall_ms / 1_000).saturating_mul(TERMS_PER_SECOND_MAX);
         Term(by_time.clamp(TERM_MAX_WITHOUT_CLOCK, TERM_MAX_EVER))
     }
 
-    /// A term has one leader, the first one that this node has heard.
+    /// Refuses a sender that acts as the leader of the current term, if this node already knows another leader of that term.
     fn refute_leader(&self, from: NodeId, term: Term) -> Option<&'static str> {
         let is_other = term == self.hard_state.term && self.leader().is_some_and(|leader| leader != from);
         is_other.then_some("another node leads this term")
     }
 
-    /// Compares the leader's log with this node's log. Every later leader holds the entries that are committed here.
+    /// Refuses entries of a leader that contradict entries committed at this node, or that have invalid times or memberships.
     fn refute_log(&self, term: Term, prev: EntryId, entries: &[Entry]) -> Option<&'static str> {
         let (base, log) = (self.log.base, &self.log);
         if term < self.hard_state.term {
@@ -91,7 +91,7 @@ impl Raft {
             return Some("the sender's log contradicts committed entries");
         }
         if differs(prev) {
-            // The logs differ before these entries, so they will not be appended.
+            // The logs differ at `prev`, so the received entries will not be appended and need no further check.
             return None;
         }
         let first = entries.iter().position(|entry| differs(entry.id))?;
@@ -105,12 +105,13 @@ impl Raft {
         self.refute_memberships(before, new)
     }
 
-    /// Each membership must follow from the one before it by a change. The logs are equal up to `agreed`, and `new` comes after it.
+    /// Checks that each membership in the received entries `new` is a valid successor of the previous membership. `agreed` is the index
+    /// before `new`, up to which the logs are equal.
     fn refute_memberships(&self, agreed: Index, new: &[Entry]) -> Option<&'static str> {
         let known = self.log.memberships.iter().rev().find(|(index, _)| *index <= agreed);
         let (index, mut before) = known.map(|(index, membership)| (*index, membership))?;
         if self.log.damage.has_hole_between(index, agreed.next()) {
-            // The membership before these may be in a damaged entry.
+            // The previous membership may be in a damaged entry, so the new memberships cannot be checked.
             return None;
         }
         for entry in new {
@@ -124,14 +125,14 @@ impl Raft {
         None
     }
 
-    /// Checks answers to this leader in its own term.
+    /// Refuses a response of the current term that names an entry or a heartbeat round that this leader never sent.
     fn refute_answer(&self, term: Term, message: &Message) -> Option<&'static str> {
         let RoleState::Leader(leader) = &self.role else { return None };
         if term != self.hard_state.term {
             return None;
         }
-        // Refusals are not checked: one may name an entry after the end of this log, if it answers a message that this node sent as the
-        // leader of an older term.
+        // `AppendRejected` is not checked: it may name an entry after the end of this log, if it answers a message that this node sent as
+        // the leader of an older term.
         if let Message::AppendResponse { matched } = message {
             let last = self.log.last.index;
             return (*matched > last).then_some("the peer acknowledges entries that it was never sent");
@@ -177,10 +178,10 @@ fn refute_entries(term: Term, prev: EntryId, entries: &[Entry]) -> Option<&'stat
     (before.term > term).then_some("the term of an entry exceeds the sender's")
 }
 
-/// The highest term grows by this much for each second since 1970. Elections are far slower, but after a hostile member has raised the term
-/// to the limit, there must be room for further elections.
+/// The limit for terms grows by this much for each second since 1970. So elections stay possible after a hostile member has raised the term
+/// to the limit.
 const TERMS_PER_SECOND_MAX: u64 = 1 << 29;
-/// The limit if the wall clock does not show a usable time.
+/// The highest accepted term if the wall clock does not show a usable time.
 const TERM_MAX_WITHOUT_CLOCK: u64 = 1 << 40;
-/// The limit if the wall clock is centuries ahead. The codec refuses higher numbers.
+/// The highest accepted term if the wall clock is centuries ahead. The codec refuses higher numbers.
 const TERM_MAX_EVER: u64 = 1 << 61;

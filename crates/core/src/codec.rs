@@ -94,7 +94,7 @@ impl Entry {
         }
     }
 
-    /// Reads one entry from the front of `bytes`; a command is a slice of it. Ignores the rest.
+    /// Reads one entry from the front of `bytes`; later bytes are left unread. A command is not copied.
     ///
     /// # Errors
     /// If the bytes do not begin with an entry. How much of `bytes` was consumed is then undefined.
@@ -325,27 +325,27 @@ impl Reader<'_> {
         Ok(array)
     }
 
-    /// The next byte.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array().map(u8::from_le_bytes)
     }
 
-    /// The next number of 16 bits.
+    /// Reads a little-endian `u16`.
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// The next number of 32 bits.
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// The next number of 64 bits.
+    /// Reads a little-endian `u64`.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a boolean: one byte that must be 0 or 1.
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),
@@ -354,28 +354,28 @@ impl Reader<'_> {
         }
     }
 
-    /// A term, an index or a round. Real ones stay far below [`NUMBER_MAX`], and sums of numbers below it never overflow.
+    /// Reads a term, an index or a round. Refuses values above [`NUMBER_MAX`], so that adding two of them cannot overflow.
     pub fn number(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let number = self.u64()?;
         if number > NUMBER_MAX { Err(DecodeError::Invalid(what)) } else { Ok(number) }
     }
 
-    /// A term.
+    /// Reads a term: a `u64` of at most `NUMBER_MAX`.
     pub fn term(&mut self) -> Result<Term, DecodeError> {
         self.number("a term").map(Term)
     }
 
-    /// An index.
+    /// Reads a log index: a `u64` of at most `NUMBER_MAX`.
     pub fn index(&mut self) -> Result<Index, DecodeError> {
         self.number("an index").map(Index)
     }
 
-    /// The id of an entry: its term, then its index.
+    /// Reads the id of an entry: its term, then its index.
     pub fn id(&mut self) -> Result<EntryId, DecodeError> {
         Ok(EntryId { term: self.term()?, index: self.index()? })
     }
 
-    /// A node id, or 0 for none.
+    /// Reads an optional node id: 0 means `None`.
     pub fn node_if_any(&mut self) -> Result<Option<NodeId>, DecodeError> {
         match self.u64()? {
             0 => Ok(None),
@@ -383,29 +383,28 @@ impl Reader<'_> {
         }
     }
 
-    /// A node id.
+    /// Reads a node id. Fails if it is 0 or too large.
     pub fn node(&mut self) -> Result<NodeId, DecodeError> {
         self.node_if_any()?.ok_or(DecodeError::Invalid("a node id"))
     }
 
-    /// The next bytes, without a copy.
+    /// Reads `len` bytes without copying them.
     pub fn bytes(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         if self.0.len() < len { Err(DecodeError::Truncated) } else { Ok(self.0.split_to(len)) }
     }
 
-    /// A text of `len` bytes in UTF-8.
+    /// Reads a UTF-8 string of `len` bytes.
     pub fn text(&mut self, len: usize) -> Result<String, DecodeError> {
         String::from_utf8(self.bytes(len)?.into()).map_err(|_| DecodeError::Invalid("a text"))
     }
 
-    /// The length of a list whose items take at least `each` bytes. A length that the bytes cannot hold is refused before memory is
-    /// allocated.
+    /// Reads the length of a list whose items take at least `each` bytes. Fails if too few bytes remain for that many items.
     pub fn len_u32(&mut self, each: usize) -> Result<usize, DecodeError> {
         let len = usize::try_from(self.u32()?).map_err(|_| DecodeError::Invalid("a length"))?;
         if self.0.len() < len.saturating_mul(each) { Err(DecodeError::Truncated) } else { Ok(len) }
     }
 
-    /// A list whose items take at least `each` bytes.
+    /// Reads a `u32` count, then that many items with `item`. An item takes at least `each` bytes.
     pub fn list<T>(
         &mut self,
         each: usize,
@@ -419,7 +418,7 @@ impl Reader<'_> {
         if self.0.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
     }
 
-    /// Something about each of several members, whose ids must rise strictly.
+    /// Reads a map from node ids to values, each value with `item`. The ids must be strictly ascending.
     fn by_node<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, DecodeError>,
@@ -511,10 +510,10 @@ impl Reader<'_> {
     }
 }
 
-/// The most nodes in one list of a membership.
+/// The maximum number of nodes in one list of a membership.
 pub const MEMBERS_LEN_MAX: usize = 1_024;
-/// The format of envelopes. Its number is that of the wire format's version.
+/// The first byte of an encoded envelope: the version of the wire format.
 const ENVELOPE_FORMAT: u8 = 1;
-/// The longest envelope without entries or wanted ids has about this length.
+/// The buffer space reserved before an envelope is encoded. Enough for any message without a list of entries or entry ids.
 const ENVELOPE_BYTES_ORDINARY: usize = 128;
 const ENTRY_HEADER_BYTES: usize = 1 + 8 + 8 + 8 + 8 + 4;

@@ -8,13 +8,13 @@ use crate::types::NodeId;
 /// The protocol settings of one node. [`Config::validate`] checks that they fit together.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
-    /// This node.
+    /// The id of this node.
     pub node: NodeId,
     /// The addresses of members from this node's settings. As the leader it adds them to each membership that it creates.
     pub addresses: BTreeMap<NodeId, String>,
     /// Seed of the generator that spreads election timeouts. With [`SEED_WITHOUT_CHANCE`] all timeouts have the same length.
     pub seed: u64,
-    /// An election starts after this many ticks without a leader, plus a random share up to as many again (thesis 3.4).
+    /// An election starts after this many ticks without a leader, plus a random delay of up to the same length (thesis 3.4).
     pub election_timeout_ticks: u64,
     /// The leader sends a heartbeat at least this often.
     pub heartbeat_ticks: u64,
@@ -28,24 +28,24 @@ pub struct Config {
     pub uncommitted_bytes_max: usize,
     /// The largest command, in bytes.
     pub command_bytes_max: usize,
-    /// The window of recent entries kept in memory, in bytes.
+    /// The size limit of the window, the cache of recent entries in memory, in bytes.
     pub window_bytes_max: usize,
     /// How many reads may wait for their heartbeat round.
     pub reads_len_max: usize,
-    /// Whether this node sends candidates the entries that their logs lack, and accepts such entries as a candidate. Only tests turn it off:
-    /// after the loss of a state, a cluster of two may depend on it.
+    /// Whether this node sends candidates the entries that their logs lack, and accepts such entries as a candidate. Only tests turn it
+    /// off: a cluster of two may need it to elect a leader after one node has lost its snapshot.
     pub donation: bool,
     /// How much this node is preferred as the leader, from 0 to [`PRIORITY_MAX`]. The leadership moves to a fit voter of higher priority
-    /// once the cluster is at rest. A node of priority 0 leads only if no other node can, and only as long as necessary.
+    /// once the cluster is stable. A node of priority 0 leads only if no other node can, and only as long as necessary.
     pub priority: u8,
     /// How far the timestamp of an entry may differ from the wall clocks of a quorum, in milliseconds. Only the expiry of replicated data
     /// depends on it.
     pub clock_skew_max_ms: u64,
     /// The feature level that this binary supports, sent to the leader in each heartbeat response. The protocol only carries the number.
     pub features: Level,
-    /// For at most this many ticks after its start a node waits for its peers to accept it before it votes (`behind.rs`).
+    /// The longest time, in ticks, that a newly started node waits for the other voters to accept its connections before it votes (`behind.rs`).
     pub greeting_ticks: u64,
-    /// The secret of this node's data folder, by which it recognises its own seals ([`seal`](crate::seal)).
+    /// The secret key from this node's data folder. The node uses it to create and verify keyed hashes ([`seal`](crate::seal)).
     pub seal_key: u128,
     /// Leases, with which a leader answers reads without a heartbeat round (thesis 6.4.1). `None`: every read waits for a round, and this
     /// node gives no promises to leaders.
@@ -55,8 +55,8 @@ pub struct Config {
 /// The settings of leases.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LeaseConfig {
-    /// For this many microseconds by its own clock a node that heard a heartbeat votes for no other node. It also gives no votes for as
-    /// long after each start. At most the shortest election timeout, because elections would have to wait for it.
+    /// For how many microseconds, by its own clock, a node refuses to vote after a heartbeat and after each start. Keep it at or below the
+    /// shortest election timeout, or elections are delayed.
     pub promise_us: u64,
     /// By how many percent the clock of one node may run faster than that of another. If the difference is larger, a read may miss the
     /// newest writes; nothing else is affected.
@@ -105,7 +105,7 @@ impl Config {
         }
     }
 
-    /// These settings, with leases.
+    /// Returns the settings with read leases turned on.
     #[must_use]
     pub fn with_lease(self, promise_us: u64, clock_drift_max_percent: u64) -> Config {
         Config { lease: Some(LeaseConfig { promise_us, clock_drift_max_percent }), ..self }
@@ -169,11 +169,11 @@ pub const PRIORITY_MAX: u8 = 100;
 
 /// The longest election timeout. It is far beyond any use, and small multiples of it cannot overflow.
 const TIMEOUT_TICKS_MAX: u64 = 1 << 40;
-/// Subtracted from each lease.
+/// A safety margin for the rounding of clocks, in microseconds. It is subtracted from each lease.
 const MARGIN_US: u64 = 1_000;
 /// The largest drift that makes sense: one clock runs twice as fast as another.
 const DRIFT_PERCENT_MAX: u64 = 100;
-/// The longest promise, an hour. After a start a node gives no votes for as long.
+/// The upper limit of `LeaseConfig::promise_us`: one hour. A node does not vote for `promise_us` after each start.
 const PROMISE_US_MAX: u64 = 3_600_000_000;
-/// Smaller values cannot be told from zero, because a write may begin at the end of a tick.
+/// The lowest threshold for a slow disk. Even a fast write can measure one tick, if it begins at the end of a tick.
 const SLOW_DISK_TICKS_MIN: u64 = 2;

@@ -1,5 +1,5 @@
-//! The damage of a log: entries whose ids are known and whose bytes are lost, and perhaps the state before them. The node's
-//! acknowledgements of these ids still bind it. Only peers can send the bytes back ("Protocol-Aware Recovery", FAST 2018).
+//! The damage of a log: entries whose ids are known and whose bytes are lost, and perhaps a lost snapshot. The node may have acknowledged
+//! the entries, so it must not discard their ids. Only peers can send the bytes back ("Protocol-Aware Recovery", FAST 2018).
 
 use crate::entry::Entry;
 use crate::planted::{self, Bug};
@@ -15,7 +15,7 @@ pub(crate) fn is_meant(wanted: EntryId, here: EntryId) -> bool {
 pub(crate) struct Damage {
     /// The damaged entries. Invariant: indices rise strictly, all after the base of the log.
     holes: Vec<Hole>,
-    /// The state up to the base of the log is lost. No entry can be applied until a snapshot restores the state.
+    /// The snapshot that covered the compacted entries is lost. No entry can be applied until a peer sends a snapshot.
     pub(crate) state_lost: bool,
 }
 
@@ -29,11 +29,11 @@ struct Hole {
 /// The progress of the repair of an entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Cure {
-    /// Its bytes are missing.
+    /// The bytes of the entry are missing.
     Missing,
-    /// A peer has sent its bytes, which wait for the next write.
+    /// A peer has sent the bytes of the entry, which wait for the next write.
     Came(Entry),
-    /// This write contains its bytes.
+    /// The bytes of the entry are in the write with this number, which is not durable yet.
     Written(WriteNumber),
 }
 
@@ -49,12 +49,12 @@ impl Damage {
         self.holes.is_empty() && !self.state_lost
     }
 
-    /// How many entries are not on the disk.
+    /// The number of damaged entries that are not durably repaired yet.
     pub(crate) fn len(&self) -> usize {
         self.holes.len()
     }
 
-    /// The first and the last entry that are not on the disk.
+    /// The ids of the first and the last damaged entry; `None` if no entry is damaged.
     pub(crate) fn range(&self) -> Option<(EntryId, EntryId)> {
         Some((self.holes.first()?.id, self.holes.last()?.id))
     }
@@ -64,8 +64,8 @@ impl Damage {
         self.through(|_| true)
     }
 
-    /// The last index before the first entry whose bytes are missing. Entries after it must not be acknowledged, not even behind the writes
-    /// under way.
+    /// The last index before the first entry whose bytes are missing. Entries after it must not be acknowledged, not even after the pending
+    /// writes are durable.
     pub(crate) fn at_hand_through(&self) -> Index {
         self.through(|cure| *cure == Cure::Missing)
     }
@@ -75,7 +75,7 @@ impl Damage {
         self.through(|cure| !matches!(cure, Cure::Written(_)))
     }
 
-    /// The last index before the first damaged entry whose repair is in a state that `matters`.
+    /// The index before the first damaged entry for which `matters` returns true. 0 if the snapshot is lost, else `u64::MAX` if no entry matches.
     fn through(&self, matters: impl Fn(&Cure) -> bool) -> Index {
         match self.holes.iter().find(|hole| matters(&hole.cure)) {
             _ if self.state_lost => Index(0),
@@ -84,7 +84,7 @@ impl Damage {
         }
     }
 
-    /// The disk had no room for write `from` and those after it. The repaired entries in them are missing again.
+    /// The disk had no space for write `from` and those after it. The repaired entries in them are missing again.
     pub(crate) fn on_refused(&mut self, from: WriteNumber) {
         for hole in &mut self.holes {
             if matches!(hole.cure, Cure::Written(write) if write >= from) {
@@ -98,12 +98,12 @@ impl Damage {
         self.holes.iter().filter(|hole| hole.cure == Cure::Missing).map(|hole| hole.id)
     }
 
-    /// Whether the entry at this index is not on the disk.
+    /// Whether the entry at this index is damaged and not durably repaired yet.
     pub(crate) fn is_hole(&self, index: Index) -> bool {
         self.holes.binary_search_by_key(&index, |hole| hole.id.index).is_ok()
     }
 
-    /// Whether any entry between these two indices, exclusive, is not on the disk.
+    /// Whether a damaged entry lies strictly between `low` and `high`.
     pub(crate) fn has_hole_between(&self, low: Index, high: Index) -> bool {
         let from = self.holes.partition_point(|hole| hole.id.index <= low);
         self.holes.get(from).is_some_and(|hole| hole.id.index < high)
@@ -123,12 +123,12 @@ impl Damage {
         true
     }
 
-    /// Whether received bytes wait for a write.
+    /// Whether a peer has sent a replacement for a damaged entry that is not part of a write yet.
     pub(crate) fn has_unwritten(&self) -> bool {
         self.holes.iter().any(|hole| matches!(hole.cure, Cure::Came(_)))
     }
 
-    /// Hands out the received entries as part of write `number`, in log order.
+    /// Returns the replacements for damaged entries that peers have sent, in log order, and assigns them to write `number`.
     pub(crate) fn begin_write(&mut self, number: WriteNumber) -> Vec<Entry> {
         let mut repaired = Vec::new();
         for hole in &mut self.holes {
@@ -150,7 +150,7 @@ impl Damage {
         self.holes.truncate(self.holes.partition_point(|hole| hole.id.index < from));
     }
 
-    /// A snapshot covers all entries up to `last`, damaged or not.
+    /// Forgets the damage up to index `last`, because a snapshot now covers those entries.
     pub(crate) fn cover(&mut self, last: Index) {
         self.holes.drain(..self.holes.partition_point(|hole| hole.id.index <= last));
         self.state_lost = false;

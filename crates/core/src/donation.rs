@@ -24,7 +24,8 @@ impl Raft {
     pub(crate) fn donate(&mut self, to: NodeId, last: EntryId) -> bool {
         let holds = self.log.id_at(last.index) == Some(last) || planted::is(Bug::DonationByLength);
         let (from, through) = (last.index.next(), self.log.last.index);
-        // Damage elsewhere does no harm. In a cluster of two, a node that has lost its state may hold the only copy of the last entry.
+        // Only the entries to be sent must be intact. In a cluster of two, a node that has lost its snapshot may hold the only copy of the
+        // last entry.
         if !self.config.donation || !holds || self.log.damage.has_hole_between(last.index, through.next()) {
             return false;
         }
@@ -38,8 +39,8 @@ impl Raft {
         }
     }
 
-    /// A voter refuses and sends missing entries. This candidate appends them and asks again. If the entries do not fit, the message is an
-    /// ordinary refusal in the term of the voter.
+    /// Handles entries that a voter sent in place of a vote. This candidate appends them and requests votes again. If the entries do not
+    /// continue its log, the message counts as a refused vote in the voter's term.
     pub(crate) fn on_donation(&mut self, from: NodeId, term: Term, prev: EntryId, entries: Vec<Entry>) {
         let last = self.log.last;
         let donated = entries.last().map_or(prev, |entry| entry.id);
@@ -47,7 +48,7 @@ impl Raft {
             && self.log.term_at(donated.index).is_none_or(|term| term == donated.term)
             && self.config.donation;
         if self.leader().is_some() || is_known {
-            // The donation is late: a node leads, or the voter has been asked again with these entries.
+            // The donation is no longer needed: a leader is known, or the log already contains the entries.
             return;
         }
         let fits =
@@ -58,7 +59,7 @@ impl Raft {
             }
             return;
         }
-        // Entries up to `last` are the same here, or compacted.
+        // Skip the donated entries up to `last`: this node already holds them or has compacted them.
         for entry in entries.into_iter().filter(|entry| entry.id.index > last.index) {
             self.log.append(entry);
         }
@@ -67,7 +68,7 @@ impl Raft {
         self.ask_again();
     }
 
-    /// The log has changed, so voters that refused are asked again. As always, the vote requests wait until the log is durable.
+    /// Requests votes again after donated entries have extended the log. As always, the vote requests wait until the log is durable.
     fn ask_again(&mut self) {
         let last = self.log.last;
         if matches!(self.role, RoleState::Follower(_)) {

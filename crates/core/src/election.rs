@@ -16,7 +16,7 @@ use crate::role::{Candidate, Leader, RoleState, Transfer};
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
-    /// Time has passed.
+    /// Advances all timers by `elapsed` ticks, and handles those that expire.
     pub(crate) fn on_tick(&mut self, elapsed: u64, wall_ms: u64) {
         self.wall_ms = wall_ms;
         self.on_fitness_tick(elapsed);
@@ -30,8 +30,8 @@ impl Raft {
             return self.on_leader_tick(elapsed);
         }
         self.election_elapsed_ticks = self.election_elapsed_ticks.saturating_add(elapsed);
-        // A promise to a leader is measured by the monotonic clock and may last longer than the ticks that were counted. The node checks
-        // again at each tick.
+        // A lease promise not to vote is measured by the monotonic clock, so it may outlast the election timer. Then the election is
+        // postponed, and the node checks again at each tick.
         if self.election_elapsed_ticks >= self.election_due_ticks
             && !self.withholds_vote(self.hard_state.term.next(), Ground::Silence)
         {
@@ -43,7 +43,7 @@ impl Raft {
     fn on_election_timeout(&mut self) {
         self.restart_election_timer();
         if self.own_vote_waits() && !planted::is(Bug::TermsRaisedWhileDiskWaits) {
-            // A further campaign would only raise the term.
+            // The candidate's own vote is not durable yet. Another election would only raise the term.
             return;
         }
         if self.may_campaign() && !self.is_paused() && !self.lets_others_stand() {
@@ -105,7 +105,7 @@ impl Raft {
         matches!(self.role, RoleState::Leader(_)) || self.leader().is_some() && is_heard
     }
 
-    /// Follows `leader` in the current term, or waits for a leader. A leader that steps down for this `reason` answers all waiting requests.
+    /// Becomes a follower of `leader`, if known, in the current term. A leader that steps down reports `reason` and answers all waiting requests.
     pub(crate) fn become_follower(&mut self, leader: Option<NodeId>, reason: &'static str) {
         if let RoleState::Leader(role) = &mut self.role {
             assert!(leader.is_none(), "a term has one leader");
@@ -196,7 +196,7 @@ impl Raft {
         self.send_in(term, from, Message::PreVoteResponse { granted });
     }
 
-    /// A voter answers this candidate and shows its wall clock. If the answer comes late, this node may already be the leader.
+    /// Handles a vote response, and records the voter's wall clock. If the response is late, this node may already be the leader.
     pub(crate) fn on_vote_response(&mut self, from: NodeId, granted: bool, wall_ms: u64) {
         self.on_clock_shown(from, 0, wall_ms);
         if let RoleState::Candidate(role) = &mut self.role {
@@ -207,12 +207,12 @@ impl Raft {
         }
     }
 
-    /// A voter's answer to this pre-candidate or candidate, or the vote of this node for itself.
+    /// Counts a vote or pre-vote, which may be this node's own. Changes the role once the election is won or lost.
     pub(crate) fn on_vote(&mut self, from: NodeId, granted: bool) {
         let stands = matches!(self.role, RoleState::Candidate(_));
         let membership = self.membership();
         let (RoleState::PreCandidate(role) | RoleState::Candidate(role)) = &mut self.role else { return };
-        // A granted vote stays granted. A refusal may have been for the older log that this node had before.
+        // A granted vote overrides a refusal of the same voter: the refusal may date from before a donation extended this node's log.
         *role.votes.entry(from).or_insert(granted) |= granted;
         match quorum::poll_result(&membership, |node| role.votes.get(&node).copied()) {
             PollResult::Won if stands => self.become_leader(),
@@ -249,7 +249,7 @@ impl Raft {
         assert!(self.hard_state.vote == Some(from), "a vote is remembered before it is told");
     }
 
-    /// Answers a vote request. A granted vote leaves once it is durable.
+    /// Answers a vote request. A granted vote is sent only after it is durable.
     pub(crate) fn answer_vote(&mut self, to: NodeId, granted: bool) {
         let answer = Message::VoteResponse { granted, wall_ms: self.wall_ms };
         if granted { self.promise(to, answer) } else { self.send(to, answer) }

@@ -19,11 +19,11 @@ pub struct Entry {
     /// never runs faster than real time. It stands still while no node leads. Durations that the replicated state depends on are measured
     /// by it, because wall clocks jump.
     pub uptime_ms: u64,
-    /// What the entry holds.
+    /// The content of the entry: a no-op, a command or a membership.
     pub payload: Payload,
 }
 
-/// What an entry holds.
+/// The content of a log entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Payload {
     /// The first entry of each leader. It commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4).
@@ -48,7 +48,7 @@ pub struct Membership {
     pub promotions: BTreeMap<NodeId, Option<NodeId>>,
     /// The addresses of members that joined by a change. The initial members know each other's addresses from their settings.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The highest id that was given by a change; see [`Membership::id_last`].
+    /// The highest node id in use or used before, as recorded by the last membership change; see [`Membership::id_last`].
     pub id_given: u64,
 }
 
@@ -57,7 +57,7 @@ pub struct Membership {
 pub struct HardState {
     /// The highest term seen.
     pub term: Term,
-    /// The node that this node voted for in that term.
+    /// The node that this node voted for in the current term.
     pub vote: Option<NodeId>,
     /// This node holds less than it acknowledged, because its data folder is an older copy: it neither votes nor counts until it has
     /// caught up (`behind.rs`).
@@ -71,7 +71,7 @@ impl HardState {
         [self.term.0, self.vote.map_or(0, NodeId::get) | if self.behind { BEHIND } else { 0 }]
     }
 
-    /// Reads the two numbers. `None` if they are not the form of any hard state.
+    /// Decodes a hard state from the term and the vote that `numbers` returns. `None` if either is out of range.
     pub fn of_numbers([term, vote]: [u64; 2]) -> Option<HardState> {
         let node = vote & !BEHIND;
         let vote_is_sound = node == 0 || NodeId::checked(node).is_some();
@@ -81,7 +81,7 @@ impl HardState {
     }
 }
 
-/// The bit that says that the node is behind.
+/// The bit of the encoded vote that stores `HardState::behind`.
 const BEHIND: u64 = 1 << 63;
 
 impl Entry {

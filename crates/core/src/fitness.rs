@@ -1,7 +1,7 @@
 //! How fit a node is to lead: its priority, the speed of its disk, and whether it gave up the leadership as unfit a short time ago. It
 //! reports this in each heartbeat response. The less fit a node is, the longer it waits before it stands for election.
 //!
-//! Safety does not depend on any of this, and availability must not suffer from it: an unfit node stands aside only for a while, because
+//! Safety does not depend on fitness, and availability must not suffer from it: an unfit node avoids elections only for a while, because
 //! the cluster may need its log (thesis 3.6.1).
 
 use crate::message::Standing;
@@ -11,34 +11,34 @@ use crate::role::RoleState;
 use crate::state::Fitness;
 
 impl Raft {
-    /// Time has passed for what this node knows of its own fitness.
+    /// Advances the measurement of disk latency and the leadership backoff timers by `elapsed` ticks.
     pub(crate) fn on_fitness_tick(&mut self, elapsed: u64) {
         let (timeout, busy) = (self.config.election_timeout_ticks, self.log.writes_under_way() > 0);
         let slow_ticks = self.config.slow_disk_ticks();
         let Fitness { disk, rest, handover, passed: _ } = &mut self.fitness;
         disk.on_tick(elapsed, busy, timeout);
         handover.on_tick(elapsed);
-        // If the disk of a resting node is still slow, the rest does not end.
+        // The backoff of a node that stepped down as unfit does not count down while its disk is still slow.
         if !rest.lasts() || disk.write_ticks(busy) < slow_ticks {
             rest.on_tick(elapsed);
         }
     }
 
-    /// This node has proved unfit to lead. It stands aside for a while.
+    /// Starts the backoff in which this node avoids the leadership, after it proved unfit to lead.
     pub(crate) fn begin_rest(&mut self) {
         if !planted::is(Bug::UnfitNodeTakesTheLeadBack) {
             self.fitness.rest.begin(self.config.election_timeout_ticks);
         }
     }
 
-    /// The report of this node about itself in heartbeat responses.
+    /// This node's fitness to lead, as it reports it in heartbeat responses.
     pub(crate) fn standing(&self) -> Standing {
         let disk_ticks = self.own_disk_ticks();
         Standing {
             priority: self.config.priority,
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
             rests: self.fitness.rest.lasts(),
-            // Entries at a damaged node or at a node that is behind do not count until it has caught up, even if it receives them all.
+            // A node that is damaged or behind also reports `full`: new entries at that node do not count for a commit until it has recovered.
             full: self.takes_nothing() || !self.log.damage.is_none() || self.is_behind(),
             may_vote: !self.holds_votes_after_start() && self.may_stand(),
         }
@@ -49,8 +49,8 @@ impl Raft {
         self.fitness.disk.write_ticks(self.log.writes_under_way() > 0)
     }
 
-    /// Whether to let this election timeout pass, so that fitter nodes can stand first. After a few timeouts the node stands in any case,
-    /// because perhaps no other node can win.
+    /// Whether this node skips this election timeout, so that fitter nodes can campaign first. It skips only a few timeouts, because
+    /// perhaps no other node can win.
     pub(crate) fn lets_others_stand(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
         let unfit = self.fitness.rest.lasts()
@@ -64,5 +64,5 @@ impl Raft {
     }
 }
 
-/// A node that should not lead lets this many election timeouts pass before it stands in any case.
+/// A node that should not lead skips at most this many election timeouts before it stands for election.
 const PASSED_TIMEOUTS_MAX: u64 = 2;

@@ -26,9 +26,9 @@ impl Raft {
         self.fitness.passed = 0;
     }
 
-    /// A request with entries, or a probe without entries. If the log holds the entry at `prev`, the logs agree up to it (Log Matching),
-    /// and the new entries are appended. Only an entry that contradicts the request is truncated, with all entries after it. A late request
-    /// contains only known entries and changes nothing.
+    /// Handles an append request with entries, or a probe without entries. If the log holds the entry at `prev`, the logs agree up to it
+    /// (Log Matching), and the new entries are appended. Only an entry that contradicts the request is truncated, with all entries after
+    /// it. A late request contains only known entries and changes nothing.
     ///
     /// A node whose window or disk is full does not answer a request whose entries it cannot take. Any answer would make the leader send
     /// the same entries again at once, without end. Instead the leader asks again with its next heartbeat.
@@ -83,7 +83,7 @@ impl Raft {
                 self.log.truncate(id.index);
                 self.out.facts.push(Fact::Truncated { from: id.index });
             } else if self.takes_nothing() {
-                // There is no room for more. The entries before this one are acknowledged.
+                // The in-memory window or the disk is full. Only the entries accepted so far are acknowledged.
                 break;
             }
             self.log.append(entry);
@@ -102,11 +102,11 @@ impl Raft {
         self.log.is_full() || self.is_paused()
     }
 
-    /// A heartbeat of the leader. Its commit index is at most the last entry that this node acknowledged in this term, so the logs agree up
-    /// to there, unless this node has lost that entry.
+    /// Handles a heartbeat of the leader. Its commit index is at most the last entry that this node acknowledged in this term, so the logs
+    /// agree up to there, unless this node has lost that entry.
     ///
-    /// The answer leaves at once, because it does not depend on a write: this node knows no newer term now, and it keeps its promise to the
-    /// leader also after a crash, by giving no votes for a while.
+    /// The response does not wait for a write, unless this node is behind. The lease promise in it needs no write: after a crash the node
+    /// refuses to vote for the length of a promise.
     pub(crate) fn on_heartbeat(
         &mut self,
         from: NodeId,

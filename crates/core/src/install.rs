@@ -18,7 +18,7 @@ impl Raft {
         self.hear_leader(from);
         let here = self.log.term_at(last.index);
         if here == Some(last.term) || here.is_some() && planted::is(Bug::OfferJudgedByIndex) {
-            // A snapshot covers only committed entries, and the logs agree up to here.
+            // A snapshot covers only committed entries, and the logs agree up to its last entry.
             self.commit_through(last.index);
         }
         if self.lacks(last) {
@@ -49,7 +49,7 @@ impl Raft {
         if !leads && self.log.term_at(last.index) == Some(last.term) {
             self.commit_through(last.index);
         }
-        // The snapshot also replaces damaged entries and a lost state. Then it is installed although the log reaches further.
+        // A node with damaged entries or a lost snapshot may need the received snapshot even if its log reaches further.
         let lacks = self.lacks(last);
         if leads || (!lacks && !planted::is(Bug::OldSnapshotInstalled)) {
             self.out.refused_snapshot = Some(last);
@@ -82,7 +82,7 @@ impl Raft {
     /// The log no longer holds the entries up to `base`. Peers that need them get the snapshot.
     pub(crate) fn on_compacted(&mut self, base: EntryId) {
         if base.index <= self.log.base.index {
-            // The log was compacted before a snapshot replaced it, and the new log starts later.
+            // The report is outdated: an installed snapshot has already moved the start of the log to `base` or beyond.
             return;
         }
         assert!(base.index <= self.snapshot.index, "a snapshot covers the entries that the log removes");

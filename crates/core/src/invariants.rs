@@ -15,7 +15,7 @@ use crate::status::Role;
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
-    /// The invariants that compare only a few numbers.
+    /// Checks the cheap invariants, such as the order of the snapshot, applied and commit indices. Runs in production too.
     pub(crate) fn check_watermarks(&self) {
         let (log, last) = (&self.log, self.log.last);
         let is_covered = log.damage.state_lost || log.base.index <= self.snapshot.index;
@@ -35,10 +35,10 @@ impl Raft {
     }
 }
 
-/// The invariants of a node at any time.
+/// Checks all invariants that must hold for a node at any time.
 ///
 /// # Panics
-/// If one is broken: the code has a bug, and the next action of the node may lose data.
+/// If an invariant is broken: the code has a bug, and the next action of the node may lose data.
 pub fn check(raft: &Raft) {
     raft.check_watermarks();
     check_log(&raft.log, raft.commit);
@@ -163,10 +163,10 @@ fn check_progress(raft: &Raft, progress: &Progress) {
     }
 }
 
-/// The invariants between the states of a node before and after one step (or one `ready`).
+/// Checks the invariants between the states of a node before and after one step (or one `ready`).
 ///
 /// # Panics
-/// If one is broken.
+/// If an invariant is broken.
 pub fn check_step(before: &Raft, after: &Raft) {
     let (old, new) = (before.hard_state, after.hard_state);
     assert!(new.term >= old.term, "the term never falls");
@@ -209,7 +209,7 @@ pub fn check_step(before: &Raft, after: &Raft) {
     check_transition(before, after);
 }
 
-/// Which role may follow which, and which entries a leader may commit.
+/// Checks that a change of role in one step is allowed, and that a leader has followed the commit rule.
 fn check_transition(before: &Raft, after: &Raft) {
     let (was, is) = (before.role(), after.role());
     let stands = matches!(is, Role::PreCandidate | Role::Candidate);

@@ -45,14 +45,13 @@ impl Raft {
         self.log.uncommitted_bytes()
     }
 
-    /// The bytes of entries that a single peer has not acknowledged, the maximum over all peers, as they count against
-    /// `inflight_bytes_max`; 0 if this node does not lead.
+    /// The unacknowledged bytes of entries sent to a peer, for the peer with the most; 0 if this node does not lead. Limited by `inflight_bytes_max`.
     pub fn inflight_bytes(&self) -> usize {
         let RoleState::Leader(leader) = &self.role else { return 0 };
         leader.peers.values().map(|peer| peer.inflight().1).max().unwrap_or(0)
     }
 
-    /// A linearizable read. At the end of this turn a lease answers it, or a heartbeat round begins that it waits for.
+    /// Queues a linearizable read. At the end of the turn the leader answers it by its lease, or starts a heartbeat round to confirm it.
     pub(crate) fn on_read_index(&mut self, ticket: u64) {
         let leader_known = self.leader();
         let RoleState::Leader(leader) = &mut self.role else {
@@ -103,7 +102,7 @@ impl Raft {
         self.note_read_time();
     }
 
-    /// Notes the time that this leader would give to an entry now, for the reads of this turn.
+    /// Sets the timestamp for the reads answered in this turn: the timestamp that a new entry would get now.
     fn note_read_time(&mut self) {
         let own_ms = self.wall_ms;
         self.out.read_ms = if planted::is(Bug::ReadShowsOwnClock) { own_ms } else { self.log_time(own_ms) };
@@ -122,13 +121,13 @@ impl Raft {
         quorum::reached(membership, value)
     }
 
-    /// The leader has heard a quorum within this many ticks. It has not heard from itself for `own_ticks`.
+    /// The ticks since the leader last heard from a quorum. The leader itself counts as heard `own_ticks` ago; `u64::MAX` excludes it.
     pub(crate) fn quorum_silent_ticks(&self, own_ticks: u64) -> u64 {
         let heard = |peer: &Progress| u64::MAX - peer.silent_ticks;
         u64::MAX - self.quorum_reached(&self.membership(), u64::MAX - own_ticks, heard)
     }
 
-    /// Time has passed: steps down without a quorum or if the disk hangs, and sends heartbeats when they are due.
+    /// Advances the leader's timers. Steps down without a quorum or if the disk hangs, and sends heartbeats when they are due.
     pub(crate) fn on_leader_tick(&mut self, elapsed: u64) {
         self.weigh_clocks();
         let timeout = self.config.election_timeout_ticks;
@@ -152,7 +151,7 @@ impl Raft {
             return self.become_follower(None, "no quorum answered within the election timeout");
         }
         self.on_watch_tick(elapsed, disk_hangs && self.quorum_silent_ticks(u64::MAX) < timeout);
-        // A leader that is unfit has stepped down now, and so has a leader that is being removed, once it had told its successor.
+        // `on_watch_tick` may have made this node step down: because it is unfit, or because it was removed and has handed over.
         if let RoleState::Leader(leader) = &mut self.role {
             if due {
                 leader.clocks.asked = (leader.round + 1, self.wall_ms);
@@ -186,7 +185,7 @@ impl Raft {
         self.urge_successor();
     }
 
-    /// A peer has answered in this term, so it is alive. `None` if this node does not lead or does not know the peer.
+    /// Records that a peer has answered in this term, and returns its progress. `None` if this node does not lead or does not know the peer.
     fn heard_peer(&mut self, from: NodeId) -> Option<&mut Progress> {
         let progress = self.role.peer_mut(from)?;
         progress.silent_ticks = 0;
@@ -199,7 +198,7 @@ impl Raft {
         let Some(progress) = self.heard_peer(from) else { return };
         assert!(matched <= last, "a peer acknowledges only entries that it was sent");
         if progress.on_acknowledged(matched) {
-            // A further copy of a committed entry does not change the commit index.
+            // An acknowledgement of entries that are already committed cannot advance the commit index.
             if matched > commit {
                 self.advance_commit();
             }
@@ -207,7 +206,7 @@ impl Raft {
         }
     }
 
-    /// A peer lacks the entry before the ones that were sent, so the leader asks further back. The peer's hint and the terms in the
+    /// A peer lacks the entry before the ones that were sent, so the leader retries at a lower index. The peer's hint and the terms in the
     /// leader's log together skip a whole run of conflicting entries at a time (thesis 3.5).
     pub(crate) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: EntryId) {
         let found = self.log.last_at_or_below(hint);
@@ -220,7 +219,7 @@ impl Raft {
         }
     }
 
-    /// A peer has answered a heartbeat round and shown its wall clock.
+    /// Handles a heartbeat response: records the peer's clock and lease promise, probes for lost appends, and answers confirmed reads.
     pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, round: u64, wall_ms: u64, promise_us: u64) {
         self.on_clock_shown(from, round, wall_ms);
         let RoleState::Leader(leader) = &self.role else { return };
@@ -229,8 +228,8 @@ impl Raft {
         let round = if planted::is(Bug::OldRoundConfirmsNew) { newest_round } else { round };
         let Some(progress) = self.heard_peer(from) else { return };
         if progress.on_round_answered(round) {
-            // A message that was sent before that round is unanswered: it was lost, or the peer's disk is slow. A probe without entries is
-            // cheap: a peer that holds the entries answers once they are durable, and a peer that lacks them refuses at once.
+            // A message that was sent before the answered heartbeat is unanswered: it was lost, or the peer's disk is slow. A probe without
+            // entries is cheap: a peer that holds the entries answers once they are durable, and a peer that lacks them refuses at once.
             progress.sent_round = newest_round;
             let before = progress.next.prev();
             let prev = self.log.id_at(before).expect("entries that were sent to a peer are in the log");
@@ -320,7 +319,7 @@ impl Raft {
         self.send(to, Message::AppendRequest { prev, entries, commit: self.commit });
     }
 
-    /// Asks for entries that are no longer in memory, from `from` up to `through` at most.
+    /// Requests a disk read of entries for `peer` that are no longer in memory, from `from` up to `through` at most.
     pub(crate) fn fetch(&mut self, peer: NodeId, purpose: FetchFor, from: Index, through: Index) {
         let (through, bytes_max) =
             (through.min(self.log.window_first().prev()), self.config.append_bytes_max);

@@ -22,11 +22,11 @@ use crate::state::Promise;
 use crate::types::{NodeId, Term};
 
 impl Raft {
-    /// The monotonic clock, at the beginning of a turn.
+    /// Records the monotonic clock at the beginning of a turn.
     pub(crate) fn on_clock(&mut self, monotonic_us: u64) {
         assert!(self.promised.clock_us <= Some(monotonic_us), "the monotonic clock never falls");
         if self.promised.clock_us.is_none() {
-            // The node no longer knows its promises from before the start, but it knows how long they can last.
+            // First turn after a start: the node has forgotten its lease promises, so it does not vote for the full length of a promise.
             self.promised.held_until_us = monotonic_us.saturating_add(self.promise_us());
         }
         self.promised.clock_us = Some(monotonic_us);
@@ -45,7 +45,7 @@ impl Raft {
         self.config.lease.map_or(0, |lease| lease.promise_us)
     }
 
-    /// This node has heard the leader of its term in this round. It gives no other node its vote for a while. Returns for how long.
+    /// Promises the leader, in response to heartbeat `round`, not to vote for another node. Returns the length of the promise in microseconds.
     pub(crate) fn promise_leader(&mut self, round: u64) -> u64 {
         let (Some(now_us), promise_us) = (self.lease_clock_us(), self.promise_us()) else { return 0 };
         let before = self.promised.leader;
@@ -63,7 +63,7 @@ impl Raft {
         self.lease_clock_us().is_none_or(|now_us| now_us < self.promised.held_until_us)
     }
 
-    /// Whether this node has promised not to take part in an election for `term` on this ground.
+    /// Whether a lease promise forbids this node to vote or campaign in `term`. `ground` is the reason for the election.
     pub(crate) fn withholds_vote(&self, term: Term, ground: Ground) -> bool {
         if self.config.lease.is_none() {
             return false;
@@ -75,7 +75,8 @@ impl Raft {
         let promised = self.promised.leader;
         let is_void = match ground {
             Ground::Silence | Ground::Operator => false,
-            // A leader that was elected after the promise had the votes of a quorum in spite of it, so the promise no longer mattered.
+            // A leadership transfer cancels the promises made up to `round`. It also cancels promises to leaders of earlier terms: a newer
+            // leader has been elected since.
             Ground::Leader { round } => {
                 let round = if planted::is(Bug::OldWordFreesVoters) { u64::MAX } else { round };
                 (promised.term, promised.round) <= (Term(term.0.saturating_sub(1)), round)
@@ -84,13 +85,13 @@ impl Raft {
         now_us < promised.until_us && !is_void
     }
 
-    /// Reports that a candidate asked for a vote that this node has promised away.
+    /// Reports that this node did not vote for `from` because of a lease promise.
     pub(crate) fn note_withheld(&mut self, from: NodeId) {
         let after_start = self.promised.clock_us.is_none_or(|now_us| now_us < self.promised.held_until_us);
         self.out.facts.push(Fact::VoteWithheld { from, after_start });
     }
 
-    /// A round begins with this turn.
+    /// Records the send time of the heartbeat round that begins in this turn. The lease is measured from that time.
     pub(crate) fn note_round(&mut self) {
         let (Some(now_us), promise_us) = (self.lease_clock_us(), self.promise_us()) else { return };
         let leader = self.role.lead_mut();
@@ -99,7 +100,7 @@ impl Raft {
         }
     }
 
-    /// A peer has answered a round with a promise of this length.
+    /// Records until when the leader may rely on a peer's promise of `promise_us`, given in response to heartbeat `round`.
     pub(crate) fn on_promised(&mut self, from: NodeId, round: u64, promise_us: u64) {
         let (Some(lease), Some(now_us)) = (self.config.lease, self.lease_clock_us()) else { return };
         let leader = self.role.lead_mut();
@@ -116,8 +117,8 @@ impl Raft {
         progress.promised_until_us = progress.promised_until_us.max(sent_us.saturating_add(us));
     }
 
-    /// The end of the promises of a quorum by this node's clock, in microseconds, if they last now. The leader counts as one of the quorum,
-    /// because a node that votes for another stops leading.
+    /// The end of the lease by this node's clock, in microseconds; `None` without a valid lease. The leader counts as one of the quorum
+    /// that has promised, because a node that votes for another stops leading.
     pub(crate) fn lease_until_us(&self) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let now_us = self.lease_clock_us().filter(|_| self.config.lease.is_some())?;
@@ -136,12 +137,12 @@ impl Raft {
         if keeps_lease() {
             return;
         }
-        // Answers to rounds that are not noted do not count.
+        // Forget the send times of all heartbeat rounds so far, so that late responses to them cannot renew the lease.
         leader.lease.rounds.clear();
         leader.peers.values_mut().for_each(|peer| peer.promised_until_us = 0);
     }
 
-    /// For how many microseconds more the lease answers reads, as of this turn; `None` without a lease.
+    /// The remaining time of the lease in microseconds, as of this turn; `None` without a lease.
     pub fn lease_left_us(&self) -> Option<u64> {
         let now_us = self.lease_clock_us()?;
         self.lease_until_us().map(|until_us| until_us.saturating_sub(now_us))

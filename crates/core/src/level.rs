@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-/// The versions of the rules. The engine and the state machine have one each, because an application may change its state machine without
-/// taking a new engine, and the other way round.
+/// A feature level: the versions of the rules for applying entries. The engine and the state machine have one each, because an application
+/// may change its state machine without taking a new engine, and the other way round.
 #[derive(Copy, Clone, PartialEq, Eq, Default, Hash, Debug)]
 pub struct Level {
     /// The version of the engine's own rules: sessions, keys, timers, and the form of snapshots.
@@ -16,7 +16,7 @@ pub struct Level {
 impl Level {
     /// The level of a new cluster.
     pub const FIRST: Level = Level { engine: 1, machine: 1 };
-    /// Above every level.
+    /// The highest possible feature level. It includes all others.
     pub const MAX: Level = Level { engine: u16::MAX, machine: u16::MAX };
 
     /// The highest level that this engine supports together with a state machine that supports `machine`.
@@ -24,29 +24,29 @@ impl Level {
         Level { engine: ENGINE_LEVEL_MAX, machine }
     }
 
-    /// Whether a binary that supports `self` at most understands everything of level `other`.
+    /// Whether both versions of `self` are at least those of `other`, so that a binary of level `self` supports `other`.
     pub fn includes(self, other: Level) -> bool {
         other.engine <= self.engine && other.machine <= self.machine
     }
 
-    /// The higher version of each of both.
+    /// The maximum of two levels, taken separately for the engine and the state machine.
     #[must_use]
     pub fn or_higher(self, other: Level) -> Level {
         Level { engine: self.engine.max(other.engine), machine: self.machine.max(other.machine) }
     }
 
-    /// The lower version of each of both.
+    /// The minimum of two levels, taken separately for the engine and the state machine.
     #[must_use]
     pub fn or_lower(self, other: Level) -> Level {
         Level { engine: self.engine.min(other.engine), machine: self.machine.min(other.machine) }
     }
 
-    /// The binary form.
+    /// Encodes the engine version, then the state machine version, each as a little-endian `u16`.
     pub fn to_bytes(self) -> [u8; 4] {
         (u32::from(self.engine) | u32::from(self.machine) << 16).to_le_bytes()
     }
 
-    /// Reads the binary form.
+    /// Decodes a level that `to_bytes` has encoded.
     pub fn from_bytes([a, b, c, d]: [u8; 4]) -> Level {
         Level { engine: u16::from_le_bytes([a, b]), machine: u16::from_le_bytes([c, d]) }
     }

@@ -17,10 +17,10 @@
 //! and also when its own disk has not answered for four of them while the other nodes could go on. Pre-vote and check-quorum belong
 //! together: a partly isolated node cannot depose a leader, and a partly isolated leader cannot keep the others from electing a new one.
 //!
-//! *Replication (3.5).* Only the leader adds entries. With the entries it names the entry that must stand before them. A follower that
-//! lacks that entry refuses with a hint, and the leader goes back a whole term at a time until the logs agree (probe). From there on the
-//! leader streams entries, with many messages unanswered (10.2.2). A follower truncates only entries that contradict the leader's log.
-//! Answers may be late, repeated or out of order: then the leader learns less from them, but never something wrong.
+//! *Replication (3.5).* Only the leader adds entries. With the entries it names the entry that must precede them. A follower that lacks
+//! that entry refuses with a hint, and the leader goes back a whole term at a time until the logs agree (probe). From there on the leader
+//! streams entries, with many messages unanswered (10.2.2). A follower truncates only entries that contradict the leader's log. Answers may
+//! be late, repeated or out of order: then the leader learns less from them, but never something wrong.
 //!
 //! *Commitment (3.6.2).* An entry of the leader's own term is committed once it is on the disks of a quorum, and so are all entries before
 //! it. The leader's own disk counts like any other, when its write is durable (10.2.1). The no-op at the start of each term commits the
@@ -36,7 +36,7 @@
 //!
 //! *Leadership transfer (3.10).* A leader that is being stopped, or that an operator wants to replace, takes no more proposals, brings its
 //! successor up to date and tells it to stand for election at once. If the successor has not taken over after an election timeout, the
-//! leader goes on.
+//! leader takes proposals again.
 //!
 //! *Members (chapter 4).* A membership is an entry, in force as soon as it is in a log. Voters change through a joint membership, in which
 //! a majority of the old set and a majority of the new set must agree. Only one change is under way at a time, and none begins before an
@@ -64,7 +64,8 @@
 //! # Reading order
 //!
 //! The modules below are declared in reading order: first the vocabulary, then the interface, then the data of a node, then its
-//! behaviour. The files of data import no file of behaviour. Start with `raft.rs` if you know Raft. `invariants.rs` lists on one page all rules that must hold.
+//! behaviour. The files of data import no file of behaviour. Start with `raft.rs` if you know Raft.
+//! `invariants.rs` lists on one page all rules that must hold.
 
 // Vocabulary: ids, entries, messages, limits.
 pub mod types;
@@ -101,7 +102,7 @@ mod read_index;
 
 mod state;
 
-// What a node does. `raft` calls the others.
+// The behaviour of a node. The module `raft` calls the other modules of this group.
 pub mod raft;
 
 mod claims;

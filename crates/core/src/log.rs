@@ -1,5 +1,5 @@
-//! The log as the protocol sees it (thesis 3.3, 3.5): the newest entries in memory, the term of every entry, and how far the disk has come.
-//! This file does not access the disk. It counts the writes that were handed out and learns which of them are durable.
+//! The log as the protocol sees it (thesis 3.3, 3.5): the newest entries in memory, the term of every entry, and the persisted index. This
+//! file does not access the disk. It counts the writes that were handed out and learns which of them are durable.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -15,13 +15,13 @@ use crate::types::{EntryId, Index, Term, WriteNumber};
 /// The log. Older entries are on disk only, but their terms are known here, as runs of equal terms.
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct Log {
-    /// The entry before the first one.
+    /// The entry before the first one in the log: the last compacted entry, or `EntryId::ZERO`.
     pub(crate) base: EntryId,
     /// The last entry; `base` if the log is empty.
     pub(crate) last: EntryId,
     /// The timestamp of the last entry that was appended, or 0.
     pub(crate) last_timestamp_ms: u64,
-    /// The uptime of the last entry.
+    /// The cluster uptime in the header of the last entry, in milliseconds.
     pub(crate) last_uptime_ms: u64,
     /// The first entry of each run of equal terms. Invariant: terms and indices rise strictly, the first follows `base`.
     pub(crate) term_starts: Vec<EntryId>,
@@ -29,18 +29,18 @@ pub(crate) struct Log {
     pub(crate) memberships: Vec<(Index, Arc<Membership>)>,
     /// The newest entries. Invariant: consecutive, and the last of them, if any, is `last`.
     pub(crate) window: VecDeque<Entry>,
-    /// The memory that the window uses.
+    /// The bytes of memory that the entries in `window` use.
     pub(crate) window_bytes: usize,
-    /// The part of it that committed entries use.
+    /// The part of `window_bytes` that committed entries use.
     committed_bytes: usize,
     /// Above this size the window drops entries that are persisted and applied.
     window_bytes_max: usize,
-    /// All entries up to here are on disk and equal to this log, except damaged ones. Invariant: at most `last`.
+    /// All entries up to this index are on disk and equal to this log, except damaged ones. Invariant: at most `last`.
     persisted: Index,
     /// The first entry that has not been part of a write. Invariant: at most one past `last`.
     pub(crate) unwritten: Index,
     pub(crate) writes: Writes,
-    /// The damage of the disk.
+    /// The damaged entries of the log, and whether the snapshot is lost.
     pub(crate) damage: Damage,
 }
 
@@ -48,25 +48,24 @@ pub(crate) struct Log {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Writes(pub(crate) VecDeque<WriteUnderWay>);
 
-/// The state explorer of the simulator recognises a state by its hash, and compares the writes under way itself.
+/// Hashes nothing on purpose. The simulator's state explorer identifies states by their hash, and compares pending writes separately.
 impl Hash for Writes {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-/// A write that was handed out and is not known to be durable.
+/// A write that was handed to the disk and is not known to be durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WriteUnderWay {
-    /// Its number.
     pub(crate) number: WriteNumber,
-    /// Once the write is durable, the disk equals the log up to here. A truncation lowers this in all writes under way: their later entries
-    /// have been replaced, and the replacements are in later writes.
+    /// Once the write is durable, the disk equals the log up to this index. A truncation lowers this in all writes under way: their later
+    /// entries have been replaced, and the replacements are in later writes.
     pub(crate) through: Index,
-    /// Whether it contains more than term and vote.
+    /// Whether the write contains entries or a snapshot, and not only term and vote.
     pub(crate) carries_log: bool,
 }
 
 impl Log {
-    /// The log according to the disk.
+    /// Builds the log from the state that was recovered from the disk.
     ///
     /// # Panics
     /// If the stored state is inconsistent, which the log's recovery must prevent.
@@ -91,7 +90,7 @@ impl Log {
             assert!(entry.id.index > id.index, "the window begins above all damage");
         }
         assert!(tail.is_sorted_by(|a, b| a.id.index.next() == b.id.index), "the window is consecutive");
-        // An empty log continues from the snapshot.
+        // Without an entry in memory, the last timestamp and uptime come from the snapshot.
         let (timestamp_ms, uptime_ms) =
             snapshot.map_or((0, 0), |snapshot| (snapshot.timestamp_ms, snapshot.uptime_ms));
         Log {
@@ -112,13 +111,13 @@ impl Log {
         }
     }
 
-    /// All entries up to here are on disk, with their bytes and the state before them.
+    /// The last index up to which all entries are on disk and undamaged; 0 if the snapshot is lost.
     pub(crate) fn persisted(&self) -> Index {
         self.persisted.min(self.damage.on_disk_through())
     }
 
-    /// All entries up to here are on disk, or will be after the writes under way and the next one, with their bytes and the state before
-    /// them. Later entries must not be acknowledged.
+    /// The highest index that this node may acknowledge: the end of the log, or the index before the first entry whose bytes are missing; 0
+    /// if the snapshot is lost.
     pub(crate) fn at_hand(&self) -> Index {
         if planted::is(Bug::DamageAcknowledged) {
             return self.last.index;
@@ -133,7 +132,7 @@ impl Log {
             return false;
         }
         if let Payload::Membership(membership) = &entry.payload {
-            // The membership may be noted already, if the disk had no room for the first attempt.
+            // The membership may be in the list already, if an earlier repair of this entry failed on a full disk.
             let place = self.memberships.partition_point(|(index, _)| *index < entry.id.index);
             if self.memberships.get(place).is_none_or(|(index, _)| *index > entry.id.index) {
                 self.memberships.insert(place, (entry.id.index, Arc::clone(membership)));
@@ -164,7 +163,7 @@ impl Log {
         self.committed_bytes >= self.window_bytes_max.saturating_mul(2)
     }
 
-    /// The entries after `before` up to `commit` are now committed.
+    /// Updates `committed_bytes` when the commit index advances from `before` to `commit`.
     pub(crate) fn on_committed(&mut self, before: Index, commit: Index) {
         assert!(before <= commit && commit <= self.last.index, "the commit index rises within the log");
         let first = before.next().max(self.window_first());
@@ -203,8 +202,8 @@ impl Log {
         self.entry(index).map(|entry| (entry.timestamp_ms, entry.uptime_ms))
     }
 
-    /// The last entry with an index of at most `id.index` and a term of at most `id.term`: the newest place where this log may agree with
-    /// one that holds `id` (thesis 3.5, conflict hints). The base if there is none.
+    /// The last entry with an index of at most `id.index` and a term of at most `id.term`: the last position where this log may agree with
+    /// a log that holds `id` (thesis 3.5, conflict hints). The base if there is none.
     pub(crate) fn last_at_or_below(&self, id: EntryId) -> EntryId {
         let runs = self.term_starts.partition_point(|first| first.index <= id.index && first.term <= id.term);
         if runs == 0 {
@@ -270,12 +269,12 @@ impl Log {
         assert!((self.base.index..=self.persisted).contains(&base.index), "compacted entries are durable");
         assert!(self.term_at(base.index) == Some(base.term), "the new base is an entry of the log");
         self.let_go(base);
-        // The newest membership up to the base stays, because it is in force there.
+        // Keep the newest compacted membership: it is still in force at the start of the log.
         let covered = self.memberships.partition_point(|(index, _)| *index <= base.index);
         self.memberships.drain(..covered.saturating_sub(1));
     }
 
-    /// The log now starts after `base`.
+    /// Moves the start of the log to after `base`, and drops the entries and terms up to `base` from memory.
     fn let_go(&mut self, base: EntryId) {
         while self.window_first() <= base.index {
             self.forget_first();
@@ -283,7 +282,7 @@ impl Log {
         let first = base.index.next();
         let runs = self.term_starts.partition_point(|start| start.index <= first);
         if first <= self.last.index {
-            // The run of terms that contains the base now starts after it.
+            // The first remaining run of equal terms must start at the first entry after the new base.
             let term = self.term_starts[runs - 1].term;
             self.term_starts.drain(..runs - 1);
             self.term_starts[0] = EntryId { term, index: first };
@@ -335,8 +334,8 @@ impl Log {
         self.writes.0.len()
     }
 
-    /// Hands out entries that have not been part of a write, as part of write `number`: all of them, or about `bytes_max` bytes and at
-    /// least one. `installs` says whether the write contains a snapshot.
+    /// Assigns unwritten entries to write `number` and returns them: all of them, or about `bytes_max` bytes and at least one. `installs`
+    /// says whether the write contains a snapshot.
     pub(crate) fn begin_write(
         &mut self,
         number: WriteNumber,
@@ -353,14 +352,14 @@ impl Log {
         entries
     }
 
-    /// Write `number` contains only term and vote. The entries continue to wait.
+    /// Registers write `number`, which contains at most term and vote. Unwritten entries wait for a later write.
     pub(crate) fn begin_write_without(&mut self, number: WriteNumber) {
         assert!(self.writes.0.back().is_none_or(|write| write.number < number), "write numbers only rise");
         let through = self.written_through();
         self.writes.0.push_back(WriteUnderWay { number, through, carries_log: false });
     }
 
-    /// The disk had no room for write `from`. Neither it nor any later write is carried out, and their entries wait again. Returns whether
+    /// The disk had no space for write `from`. Neither it nor any later write is carried out, and their entries wait again. Returns whether
     /// write `from` contained more than term and vote.
     pub(crate) fn on_refused(&mut self, from: WriteNumber) -> bool {
         let refused = self.writes.0.iter().find(|write| write.number == from);
@@ -372,13 +371,13 @@ impl Log {
         carried_log
     }
 
-    /// All entries up to here are on disk, or on their way there.
+    /// The last index up to which all entries are on disk or in a pending write.
     pub(crate) fn written_through(&self) -> Index {
         let under_way = self.writes.0.back().map_or(Index(0), |write| write.through);
         self.persisted.max(under_way)
     }
 
-    /// All writes up to `number` are durable. Returns whether this is new.
+    /// Records that all writes up to `number` are durable. Returns whether any of them was still pending.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) -> bool {
         let mut news = false;
         while self.writes.0.front().is_some_and(|write| write.number <= number) {
@@ -429,7 +428,7 @@ impl Log {
         Some(Entry::up_to_bytes(self.window.range(range), bytes_max))
     }
 
-    /// The place of `index` in the window.
+    /// The position of the entry at `index` in `window`.
     fn window_position(&self, index: Index) -> usize {
         let first = self.window_first();
         assert!(index >= first && index <= self.last.index, "the index is in the window");
@@ -443,7 +442,7 @@ impl Entry {
         ENTRY_OVERHEAD_BYTES + self.payload.encoded_len()
     }
 
-    /// The first of these entries, with at most `bytes_max` bytes in total, but at least one entry if there is any.
+    /// Clones the longest prefix of `entries` that fits into `bytes_max` bytes, but at least one entry if there is any.
     pub(crate) fn up_to_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: usize) -> Vec<Entry> {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {

@@ -33,9 +33,9 @@ impl Raft {
         if planted::is(Bug::LeaderTrustsItsClock) {
             return own_ms.max(before);
         }
-        // While the clocks are behind the log, the time of the log goes on at half speed until they have caught up: a timer must not wait for an hour
-        // because the clocks were an hour ahead for a moment. Each uptime is halved by itself, so that many entries within one millisecond
-        // do not make the time stand still.
+        // If the wall clocks are behind the last timestamp, timestamps advance at half speed until the clocks catch up. Otherwise timers
+        // would stop for an hour after the clocks were briefly an hour ahead. The two uptimes are halved separately: halving a small
+        // difference would round to 0.
         let slow = before + self.uptime_ms() / 2 - self.log.last_uptime_ms / 2;
         if reached == 0 {
             return slow;
@@ -55,7 +55,7 @@ impl Raft {
         leader.uptime_start_ms.saturating_add(led_us / 1_000)
     }
 
-    /// Answers the heartbeat of `round`. Round 0 answers no heartbeat: the message only tells the state of this node.
+    /// Sends the response to heartbeat `round`. With round 0 the response confirms no heartbeat, and only reports the state of this node.
     pub(crate) fn answer_heartbeat(&mut self, to: NodeId, round: u64, promise_us: u64) {
         let answer = Message::HeartbeatResponse {
             round,
@@ -67,19 +67,19 @@ impl Raft {
             seal: self.seal(self.hard_state.term),
         };
         if self.is_behind() {
-            // The leader forgets what this node acknowledged, so this node must not forget that it is behind.
+            // On this response the leader discards this node's acknowledgements. So send it only after the `behind` flag is durable.
             self.promise(to, answer);
         } else {
             self.send(to, answer);
         }
     }
 
-    /// `level`, raised to the versions that the binaries of all members support, if that is higher. `None` unless this node leads and has heard each member within the election timeout: a node that is down may return with
-    /// another binary.
+    /// The feature level to which the cluster can be raised from `level`, because all members support it. `None` if there is no higher
+    /// level, this node does not lead, or a member has been silent for an election timeout: that member may return with another binary.
     pub fn features_of_all_above(&self, level: Level) -> Option<Level> {
         let RoleState::Leader(leader) = &self.role else { return None };
         if level.includes(self.config.features) {
-            // This is called in each turn, and nearly always ends here.
+            // Fast path, taken in nearly every turn: this binary supports nothing above `level`.
             return None;
         }
         let mut lowest = self.config.features;
@@ -90,7 +90,7 @@ impl Raft {
         Some(level.or_higher(lowest)).filter(|higher| *higher != level)
     }
 
-    /// A peer shows its wall clock in its answer to `round`. 0 means that it does not know the time.
+    /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the peer does not know the time.
     pub(crate) fn on_clock_shown(&mut self, from: NodeId, round: u64, wall_ms: u64) {
         let (own_ms, bound) = (self.wall_ms, self.config.clock_skew_max_ms);
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -103,8 +103,8 @@ impl Raft {
             peer.clock = None;
             return;
         }
-        // The answer is not older than the timer's last round that it answers or follows. If there is no such round, or this node's clock
-        // has jumped since, the difference between the clocks is unknown.
+        // Only a quick response can measure clock skew. A response to the last periodic heartbeat, or to a later one, was created after
+        // `asked_ms`. For other responses, or after a jump of this node's clock, the age is unknown.
         let (asked, asked_ms) = leader.clocks.asked;
         let age_ms = (asked > 0 && round >= asked).then(|| own_ms.checked_sub(asked_ms)).flatten();
         let is_fresh = age_ms.is_some_and(|age_ms| age_ms <= bound / 2);
@@ -131,7 +131,7 @@ impl Raft {
         let clocks = &mut self.role.lead_mut().clocks;
         let by_ms = difference(wall_ms, clocks.reached_ms);
         let was_off = clocks.off.contains(&node);
-        // A lower limit for the way back, so that a clock near the bound is not reported again and again.
+        // Hysteresis: a wrong clock must return to within half the bound, so that a clock near the bound is not reported again and again.
         let limit = if was_off { bound / 2 } else { bound };
         let is_off = clocks.reached_ms > 0 && by_ms.unsigned_abs() > limit;
         if is_off != was_off {

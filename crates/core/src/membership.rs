@@ -15,23 +15,23 @@ use crate::types::{NODE_ID_MAX, NodeId};
 pub enum Change {
     /// Adds a node, which receives the log.
     Add {
-        /// Its id, higher than all earlier ones. `None`: the leader gives the next id.
+        /// The id of the new node, higher than all earlier ones. `None`: the leader gives the next id.
         node: Option<NodeId>,
-        /// The address for its peers.
+        /// The address at which peers reach the new node.
         address: String,
-        /// Whether it becomes a voter automatically once it has caught up.
+        /// Whether the new node becomes a voter automatically once it has caught up.
         voter: bool,
-        /// The voter that it replaces when it becomes a voter.
+        /// The voter that the new node replaces when it becomes a voter.
         replaces: Option<NodeId>,
     },
     /// Makes a learner a voter once it has caught up.
     Promote {
-        /// The learner.
+        /// The learner to promote.
         node: NodeId,
     },
     /// Removes a node for ever.
     Remove {
-        /// The node.
+        /// The node to remove.
         node: NodeId,
     },
 }
@@ -48,11 +48,11 @@ pub enum ClusterRefusal {
     NotYet,
     /// An earlier change is not complete.
     UnderWay,
-    /// The id is 0, above [`NODE_ID_MAX`], or leaves no room for later ids.
+    /// The new node id would be above [`NODE_ID_MAX`], or more than `ID_STEP_MAX` above the highest id used so far.
     IdInvalid,
     /// The id has been used, or is lower than a used one.
     IdUsed {
-        /// The id.
+        /// The refused node id.
         node: NodeId,
         /// The lowest free id.
         next: NodeId,
@@ -61,14 +61,14 @@ pub enum ClusterRefusal {
     AlreadyMember(NodeId),
     /// Another member has this address.
     AddressUsed {
-        /// The other member.
+        /// The member that already has the address.
         by: NodeId,
     },
     /// The address is empty or longer than [`ADDRESS_BYTES_MAX`].
     AddressInvalid,
     /// The node is not a member, or not a voter where a voter is needed.
     NotMember(NodeId),
-    /// The node is the last voter.
+    /// The node cannot be removed, because it is the last voter.
     LastVoter,
     /// There would be more than [`MEMBERS_COUNT_MAX`] members.
     TooMany,
@@ -88,14 +88,14 @@ pub enum ClusterRefusal {
     NotVoter(NodeId),
     /// Another transfer is under way.
     TransferUnderWay {
-        /// The successor.
+        /// The target of the leadership transfer that is under way.
         to: NodeId,
     },
-    /// No other voter was heard within the election timeout.
+    /// No other voter can take over the leadership: none has answered within the election timeout and can accept entries.
     NobodyElse,
     /// The successor has not caught up and won an election within an election timeout. The old leader continues.
     NotTakenOver {
-        /// The successor.
+        /// The node that failed to take over the leadership.
         to: NodeId,
     },
 }
@@ -103,7 +103,7 @@ pub enum ClusterRefusal {
 impl std::error::Error for ClusterRefusal {}
 
 impl std::fmt::Display for ClusterRefusal {
-    /// One sentence: why the change was refused, and what is possible.
+    /// Writes the reason for the refusal as one sentence, with advice where possible.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ClusterRefusal::NotLeader { .. } => f.write_str("this node does not lead"),
@@ -184,7 +184,7 @@ impl Membership {
         self.members().last().map_or(0, |node| node.get()).max(self.id_given)
     }
 
-    /// The first membership that a change leads to. `None` if there is nothing to change.
+    /// The membership to append for `change`; a joint one if a voter is removed. `None` if there is nothing to change.
     ///
     /// # Errors
     /// If this membership does not allow the change.
@@ -217,7 +217,7 @@ impl Membership {
         promote: bool,
         replaces: Option<NodeId>,
     ) -> Result<Option<Membership>, ClusterRefusal> {
-        // Each id must be higher than the last, so a mistyped id must not use them up.
+        // Node ids only rise. The step is limited, so that one mistyped, huge id cannot use up all remaining ids.
         let Some(lowest) = NodeId::checked(self.id_last() + 1) else { return Err(ClusterRefusal::IdInvalid) };
         let node = node.unwrap_or(lowest);
         if node.get() > self.id_last().saturating_add(ID_STEP_MAX) {
@@ -272,7 +272,7 @@ impl Membership {
     /// The joint membership in which a learner becomes a voter, and the voter that it replaces is removed.
     ///
     /// # Panics
-    /// If the node is not a learner that waits for this, or a change is under way.
+    /// If the node is not a learner that waits for promotion, or a change is under way.
     #[must_use]
     pub fn promoted(&self, node: NodeId) -> Membership {
         assert!(!self.is_joint(), "one change at a time");
@@ -288,7 +288,7 @@ impl Membership {
         next
     }
 
-    /// The membership after the joint one.
+    /// The membership that ends joint consensus: the outgoing voter set is dropped.
     #[must_use]
     pub fn left(&self) -> Membership {
         let mut next = self.clone();
@@ -320,8 +320,8 @@ impl Membership {
         self
     }
 
-    /// Whether a change, or the completion of one, leads from `before` to this membership: voters change through a joint membership only
-    /// (thesis 4.3), and the highest used id never falls.
+    /// Whether this membership is a valid successor of `before`: voters change through a joint membership only (thesis 4.3), and the
+    /// highest used id never falls.
     pub(crate) fn follows(&self, before: &Membership) -> bool {
         let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
         let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;
@@ -345,5 +345,5 @@ impl Membership {
 pub const ID_STEP_MAX: u64 = 1 << 32;
 /// The longest address of a node, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;
-/// The most members that a change can lead to. Each heartbeat and each entry is sent to all of them.
+/// The maximum number of members after a change. Each heartbeat and each entry is sent to all of them.
 pub const MEMBERS_COUNT_MAX: usize = 31;

@@ -4,16 +4,16 @@ use crate::entry::Entry;
 use crate::level::Level;
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// A message with its addresses.
+/// A message with its sender, receiver and term.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Envelope {
-    /// The sender.
+    /// The node that sends the message.
     pub from: NodeId,
-    /// The receiver.
+    /// The node that receives the message.
     pub to: NodeId,
     /// The sender's term. For pre-vote requests and granted pre-votes, the term that the candidate would campaign in.
     pub term: Term,
-    /// The content.
+    /// The Raft message that the envelope carries.
     pub message: Message,
 }
 
@@ -26,7 +26,7 @@ pub struct Standing {
     pub disk_ticks: u32,
     /// The peer gave up the leadership as unfit a short time ago.
     pub rests: bool,
-    /// The peer can acknowledge no more entries for now: its disk or window is full, or its disk has lost entries.
+    /// The peer can acknowledge no more entries for now: its disk or its in-memory window is full, or it has lost data.
     pub full: bool,
     /// The peer may vote now, for itself or for another node. False for a while after each start with leases, because the node may have promised
     /// its vote before it stopped.
@@ -49,9 +49,9 @@ impl Default for Standing {
 /// A loss of acknowledged entries that a peer has reported to the leader (`behind.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Loss {
-    /// The random number that the peer gave to the loss. Never 0. An answer to an earlier loss does not end a later one.
+    /// The peer's random id for this data loss, never 0. With it the peer ignores the leader's answers about an earlier loss.
     pub number: u64,
-    /// The last entry of the leader's log when the leader first heard of the loss. The peer counts again once it holds this entry.
+    /// The last entry of the leader's log when the leader first heard of the loss. The peer counts in quorums again once it holds this entry.
     pub through: EntryId,
 }
 
@@ -63,7 +63,7 @@ pub enum Message {
         /// The last entry of the candidate's log.
         last: EntryId,
     },
-    /// Voter to pre-candidate.
+    /// Voter to pre-candidate: the answer to a `PreVoteRequest`.
     PreVoteResponse {
         /// Whether the voter would vote for the pre-candidate. A refusal carries the voter's own term.
         granted: bool,
@@ -72,10 +72,10 @@ pub enum Message {
     VoteRequest {
         /// The last entry of the candidate's log.
         last: EntryId,
-        /// Why the candidate stands. This decides whether voters that hear a leader consider the request.
+        /// Why the candidate started the election. This decides whether voters that hear a leader consider the request.
         ground: Ground,
     },
-    /// Voter to candidate. A grant leaves only once the vote is durable.
+    /// Voter to candidate: the answer to a `VoteRequest`. A granted vote is sent only after it is durable.
     VoteResponse {
         /// Whether the vote was given.
         granted: bool,
@@ -92,7 +92,7 @@ pub enum Message {
     },
     /// Leader to peer: entries that follow `prev`, or a probe without entries (thesis 3.5).
     AppendRequest {
-        /// The entry that must stand right before the first of `entries`.
+        /// The entry that directly precedes `entries` in the leader's log.
         prev: EntryId,
         /// Consecutive entries; the first has index `prev.index + 1`.
         entries: Vec<Entry>,
@@ -131,13 +131,13 @@ pub enum Message {
         /// The last entry that the peer has acknowledged in this term, or [`EntryId::ZERO`]. If the peer does not hold this entry, it has
         /// lost it.
         held: EntryId,
-        /// The seal that the peer gave this leader in this term, or 0 before its first answer. It proves to the peer that it has taken part in
-        /// the term.
+        /// The keyed hash from the peer's heartbeat response in this term, or 0 before the first response. It proves to the peer that the
+        /// peer has answered this leader, even if the peer has lost its data since.
         seal: u64,
-        /// If the peer has said that it is behind: the entries that it must hold before it counts again.
+        /// Set if the peer has reported lost entries: names the entry that the peer must hold before it counts in quorums again.
         loss: Option<Loss>,
     },
-    /// Peer to leader, at once.
+    /// Peer to leader: the answer to a `Heartbeat`. It does not wait for a disk write, unless the peer is behind.
     HeartbeatResponse {
         /// The number of the answered round; 0 if the heartbeat was of an older term than the answer.
         round: u64,
@@ -145,14 +145,14 @@ pub enum Message {
         standing: Standing,
         /// The peer's wall clock in milliseconds since 1970; 0 if the peer does not know it.
         wall_ms: u64,
-        /// The feature level that the peer's binary supports; both numbers are 0 if the peer does not report it. The protocol only carries this number.
+        /// The feature level that the peer's binary supports; both numbers are 0 if the peer does not report it. The protocol only carries it.
         features: Level,
         /// For this many microseconds of its own clock, counted from the arrival of the heartbeat, the peer votes for no other node, not
         /// even after a crash (thesis 6.4.1). 0 if the peer promises nothing.
         promise_us: u64,
-        /// The number of the loss if the peer is behind, else 0. The peer sends it only once its disk says that the peer is behind.
+        /// The random id of the peer's data loss if the peer is behind, else 0. The peer sends an id only after it has persisted its `behind` flag.
         loss: u64,
-        /// Proves to the peer itself, also after it has lost entries, that it has answered the leader of this term ([`seal`](crate::seal)).
+        /// A keyed hash of the term ([`seal`](crate::seal)). The leader returns it in heartbeats, as proof that the peer has answered in this term.
         seal: u64,
     },
     /// Damaged node to any peer, on a timer: a request for entries whose bytes the disk has lost. It means the same in every term, because
@@ -160,12 +160,10 @@ pub enum Message {
     RepairRequest {
         /// The ids of the lost entries, ascending; at most 256.
         wanted: Vec<EntryId>,
-        /// The entry before the first one in the sender's log, if the sender has lost the state up to it and needs a snapshot that covers
-        /// it.
+        /// Set if the sender has lost its snapshot: the last compacted entry of its log. The sender needs a snapshot that covers this entry.
         state_behind: Option<EntryId>,
     },
-    /// Peer to damaged node, at once or when the entries have been read back. It means the same in every term. The receiver drops entries
-    /// that it does not miss.
+    /// Peer to damaged node: the answer to a `RepairRequest`, valid in every term. The receiver ignores entries that it does not need.
     RepairResponse {
         /// Those of the wanted entries that are intact at the sender, as many as fit into a message.
         entries: Vec<Entry>,
@@ -209,11 +207,11 @@ impl Message {
 pub enum Ground {
     /// The node has heard no leader for a while. A voter that hears a leader refuses and keeps its term (thesis 4.2.3).
     Silence,
-    /// An operator asked for it. Voters consider the request although a leader is alive, unless they have promised that leader not to.
+    /// An operator requested the election. Voters consider the request even if a leader is alive, unless a lease promise forbids it.
     Operator,
-    /// The leader asked for it (thesis 3.10), in the term before that of the candidate.
+    /// The leader of the previous term requested the election, to transfer its leadership (thesis 3.10).
     Leader {
-        /// The request releases voters from the promises that they gave up to this heartbeat round of that leader.
+        /// The old leader's heartbeat round at the transfer. Voters are released from the lease promises that they gave up to this round.
         round: u64,
     },
 }

@@ -3,7 +3,7 @@
 //! The log reports a full disk only where it reserves space, so after a refused write the log is unchanged. The node then pauses: it takes
 //! no entries and no proposals, gives up the leadership and does not stand for election. It still votes, because the log reserves space for
 //! term and vote. Entries that could not be written stay in memory. The node tries to write them again, at growing intervals up to a bound.
-//! Once there is room, it goes on as if its disk had been slow.
+//! Once there is disk space, it continues as if its disk had been slow.
 
 use crate::membership::ClusterRefusal;
 use crate::message::{Envelope, Message};
@@ -25,7 +25,7 @@ impl Raft {
         self.pause.is_some() && !planted::is(Bug::PausedNodeLeads)
     }
 
-    /// The disk had no room for write `from`: neither it nor the later ones that are under way are carried out.
+    /// The disk had no space for write `from`: neither it nor the later ones that are under way are carried out.
     ///
     /// # Panics
     /// If no such write is under way.
@@ -57,7 +57,7 @@ impl Raft {
         assert!(self.is_paused(), "a node whose disk is full pauses");
     }
 
-    /// A paused node hands over the leadership as quickly as possible, and does not stand for election.
+    /// Gives up the leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
     fn make_room_for_another(&mut self) {
         let leads = matches!(self.role, RoleState::Leader(_));
         if matches!(self.role, RoleState::Follower(_)) || leads && !self.must_not_lead() {
@@ -66,35 +66,35 @@ impl Raft {
         match self.transfer_target(None) {
             Ok(to) if self.can_take_over(to) => self.give_way(to, DISK_FULL),
             Err(ClusterRefusal::TransferUnderWay { .. }) => {}
-            // This leader can serve no client while it waits for a successor, or this node is a candidate.
+            // This node is a candidate, or no successor is ready. Step down now: a leader with a full disk takes no proposals while it waits.
             Ok(_) | Err(_) => self.become_follower(None, DISK_FULL),
         }
     }
 
-    /// Time has passed. The next attempt may be due.
+    /// Counts down to the next write attempt on a full disk. Ends the pause if the attempt is due and there is nothing to write.
     pub(crate) fn on_pause_tick(&mut self, elapsed: u64) {
         if let Some(pause) = &mut self.pause {
             pause.retry_in_ticks = pause.retry_in_ticks.saturating_sub(elapsed);
         }
         let waits = self.log_waits() || self.hard_state_is_new;
         if self.pause.is_some() && self.may_write_log() && !waits {
-            // There is nothing to write, so the next entry will test the disk.
+            // There is nothing to retry, so end the pause. The next write will show whether the disk is still full.
             self.resume();
         }
     }
 
-    /// The ticks until the next attempt to write.
+    /// The ticks until the next write attempt on a full disk. `None` if the node is not paused, or an attempt is under way.
     pub(crate) fn next_pause_ticks(&self) -> Option<u64> {
         let pause = self.pause.filter(|pause| pause.trying.is_none());
         pause.map(|pause| pause.retry_in_ticks)
     }
 
-    /// Whether anything except term and vote waits for a write.
+    /// Whether a received snapshot, new entries or repaired entries wait for a write.
     pub(crate) fn log_waits(&self) -> bool {
         self.install.is_some() || self.log.has_unwritten() || self.log.damage.has_unwritten()
     }
 
-    /// Whether the next write may contain entries. False during a pause, except for the attempts.
+    /// Whether the next write may contain entries. While the disk is full, true only when a retry is due.
     pub(crate) fn may_write_log(&self) -> bool {
         self.pause.is_none_or(|pause| pause.trying.is_none() && pause.retry_in_ticks == 0)
     }
@@ -104,7 +104,7 @@ impl Raft {
         self.may_write_log() || self.pause.is_none_or(|pause| !pause.hard_state_waits)
     }
 
-    /// Write `number` was handed out with the waiting entries.
+    /// If the disk is full, records write `number` as the retry that tests whether there is space again.
     pub(crate) fn on_trial(&mut self, number: WriteNumber) {
         if let Some(pause) = &mut self.pause {
             assert!(pause.trying.is_none(), "one trial at a time");
@@ -113,7 +113,7 @@ impl Raft {
         }
     }
 
-    /// All writes up to `number` are durable. If the attempt is among them, there is room again.
+    /// All writes up to `number` are durable. Ends the pause if the retry on the full disk is one of them.
     pub(crate) fn on_room(&mut self, number: WriteNumber) {
         if self.installing.as_ref().is_some_and(|(write, _)| *write <= number) {
             self.installing = None;
@@ -128,8 +128,8 @@ impl Raft {
         self.out.facts.push(Fact::Resumed);
     }
 
-    /// Limits the acknowledgements of a paused node to the entries that are on the disk or on their way there. The log equals the leader's
-    /// up to the original acknowledgement, so it also does up to an earlier entry.
+    /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk or in a pending write. Drops messages
+    /// that depend on a term, a vote or a snapshot that cannot be written.
     pub(crate) fn cap_promises(&self, promises: &mut Vec<Envelope>) {
         if self.pause.is_none() || planted::is(Bug::PausedNodeAcknowledges) {
             return;
@@ -145,8 +145,8 @@ impl Raft {
         });
     }
 
-    /// The last entry that this node compares with a candidate's log. It has never acknowledged the entries that it could not write, so
-    /// they do not bind it, just as after a crash. A candidate without them may be the only one.
+    /// The last entry that this node compares with a candidate's log when it votes. Entries that a full disk has refused are left out: the
+    /// node never acknowledged them, and the only possible candidate may lack them.
     pub(crate) fn binding_last(&self) -> EntryId {
         if self.pause.is_none() || self.install.is_some() {
             return self.log.last;

@@ -1,9 +1,9 @@
-//! Bugs that are planted to prove the checks: a check that cannot fail proves nothing.
+//! Deliberate bugs that the simulator can turn on, to prove that its checks detect them.
 //!
 //! Each bug is a line at the place where a developer could make the mistake, here or in a crate above. Only the simulator turns on the
 //! feature `planted`. Without it [`is`] is a constant `false`, and no bug is compiled in.
 
-/// A planted bug.
+/// A deliberate bug that the simulator can turn on to test its own checks.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Bug {
     /// Votes, acknowledgements and vote requests leave before their fsync.
@@ -34,7 +34,7 @@ pub enum Bug {
     CommitBeyondCovered,
     /// A heartbeat carries the leader's commit index unchanged, even if the peer lacks entries.
     HeartbeatCommitNotCapped,
-    /// A write counts as durable for entries that have replaced its own.
+    /// The completion of an old write marks entries as durable that have since replaced the entries of that write.
     OvertakenWriteAcknowledges,
     /// A new leader assumes that peers still hold the entries that they held in an earlier term.
     MatchOfEarlierTermKept,
@@ -46,11 +46,11 @@ pub enum Bug {
     PreVoteWhileLeaderLives,
     /// A leader that reaches no quorum continues to lead.
     NoCheckQuorum,
-    /// The own vote counts before it is durable.
+    /// A candidate's vote for itself counts before it is durable.
     OwnVoteCountedUnsynced,
     /// A candidate whose own vote still waits for its disk raises the term at every timeout.
     TermsRaisedWhileDiskWaits,
-    /// Entries that were read back are sent although the peer has moved on since.
+    /// Entries that were read from disk for a peer are sent although the peer's next index has changed since.
     StaleFetchUsed,
     /// A candidate does not follow the leader of its term.
     CandidateIgnoresLeader,
@@ -64,11 +64,11 @@ pub enum Bug {
     TransferNeverGivenUp,
     /// A leader whose writes do not progress does not step down, and neither does a leader of lower priority.
     UnfitLeaderStays,
-    /// A leader counts the absence of a follower as time in which entries got lost.
+    /// A leader blames itself for the lag of a follower that was offline, and steps down although it still commits.
     AbsenceAccusesLeader,
-    /// A node that gave up the leadership as unfit does not rest.
+    /// A node that gave up the leadership as unfit skips its backoff, and may lead again at once.
     UnfitNodeTakesTheLeadBack,
-    /// A voter sends a candidate the entries that its longer log holds, although the logs differ before them.
+    /// A voter donates entries to a candidate with a shorter log, without checking that the logs agree at the candidate's last entry.
     DonationByLength,
     /// A node of priority 0 stands for election like any other.
     PriorityZeroElected,
@@ -84,7 +84,7 @@ pub enum Bug {
     ChangeBeforeOwnCommit,
     /// Learners count like voters.
     LearnerCounted,
-    /// A removed node still counts.
+    /// A removed node still counts in the quorum for commits.
     RemovedNodeCounted,
     /// In a joint membership the new voters decide alone.
     OldVotersNotAsked,
@@ -100,7 +100,7 @@ pub enum Bug {
     SegmentWithoutVote,
     /// Damage at the end of the log is truncated like a torn tail.
     DamageCutAsTornTail,
-    /// A start forgets the proof that a damaged batch was durable.
+    /// Recovery does not record that a damaged batch was durable, so the next start may truncate the batch as a torn tail.
     DamageProofForgotten,
     /// A last batch that was written to the wrong place is truncated like a torn tail.
     MisdirectedBatchCut,
@@ -125,23 +125,23 @@ pub enum Bug {
     SnapshotTermIgnored,
     /// The timeouts of declared machines are forgotten when a snapshot is restored.
     TimeoutsLostByRestore,
-    /// The limits of states are not checked.
+    /// The limit on the number of instances in a state of a declared machine is not checked.
     LimitIgnored,
-    /// A take moves the instance that has been in the state for the shortest time.
+    /// The `take` operation of a declared machine picks a newer instance instead of the instance that has waited longest.
     NewestTaken,
     /// A transaction that fails keeps the steps before the failure.
     TransactionHalfDone,
     /// A migration starts the timeouts of instances again.
     MigrationRestartsTimeouts,
-    /// The feed has no event for a transition after a timeout.
+    /// The change feed has no event for a transition after a timeout.
     FeedForgetsTimeouts,
-    /// The feed keeps the events of a transaction that has failed.
+    /// The change feed keeps the events of a transaction that has failed.
     FeedKeepsFailedSteps,
     /// A snapshot contains the state without the tables of sessions and keys.
     SnapshotWithoutSessions,
     /// A snapshot of a feature level that the binary does not support is fetched and installed.
     NewerSnapshotInstalled,
-    /// After an install the file LOG names the first segment of the new log before that segment exists.
+    /// After a snapshot is installed, the file LOG names the first segment of the new log before that segment exists.
     LogNamedBeforeItsSegment,
     /// A damaged node acknowledges entries after the damaged one.
     DamageAcknowledged,
@@ -197,7 +197,7 @@ pub enum Bug {
     ReplicatedEvictedUnsynced,
     /// A leader drops entries that a peer still needs from memory, although the window is not full.
     NeededEntriesEvicted,
-    /// The state machine is woken by each wake entry, also by one that comes too early or twice.
+    /// Each wake entry wakes the state machine, even if the timer is not due.
     WokenWithoutTimer,
     /// A leader appends forwarded commands without checking them.
     ForwardedCommandsUnchecked,
@@ -207,7 +207,7 @@ pub enum Bug {
     ClaimsOfLeadersUnchecked,
 }
 
-/// Whether `bug` is planted.
+/// Whether `bug` is turned on. Always false without the feature `planted`.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 pub const fn is(_bug: Bug) -> bool {
@@ -218,7 +218,7 @@ pub const fn is(_bug: Bug) -> bool {
 #[cfg(not(feature = "planted"))]
 const _: () = assert!(!is(Bug::PromiseBeforeFsync) && !is(Bug::LocalClockInApply), "nothing is planted");
 
-/// The planted clock, in milliseconds. No bug is planted, so it is never read.
+/// A stub for the fake local clock that planted bugs read. Without the feature `planted` it is never called.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 pub const fn local_ms() -> u64 {
@@ -238,19 +238,19 @@ pub fn plant(bug: Option<Bug>) {
     LOCAL_MS.set(0);
 }
 
-/// Sets the planted clock, so that a simulated run does not depend on the runs before it.
+/// Sets the fake local clock that planted bugs read, so that a simulated run does not depend on the runs before it.
 #[cfg(feature = "planted")]
 pub fn set_clock(local_ms: u64) {
     LOCAL_MS.set(local_ms);
 }
 
-/// Whether `bug` is planted.
+/// Whether `bug` is turned on for this thread.
 #[cfg(feature = "planted")]
 pub fn is(bug: Bug) -> bool {
     CHOSEN.get() == Some(bug)
 }
 
-/// The planted clock, which moves by an hour at each call. A repeated run makes the same calls and so gets the same times.
+/// The fake local clock that planted bugs read, in milliseconds. It advances by an hour at each call, so a repeated run gets the same times.
 #[cfg(feature = "planted")]
 pub fn local_ms() -> u64 {
     LOCAL_MS.set(LOCAL_MS.get() + 3_600_000);

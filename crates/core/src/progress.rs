@@ -14,12 +14,12 @@ use crate::types::{EntryId, Index};
 /// The leader's view of one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Progress {
-    /// All entries up to here are on the peer's disk and equal to the leader's log. Invariant: falls within a term only when the peer
+    /// All entries up to this index are on the peer's disk and equal to the leader's log. Invariant: falls within a term only when the peer
     /// reports a new loss.
     pub(crate) matched: Index,
     /// The next entry to send. Invariant: above `matched`.
     pub(crate) next: Index,
-    /// How entries are sent.
+    /// How entries are sent to the peer: by probes, as a stream, or as a snapshot.
     pub(crate) sending: Sending,
     /// For how many ticks the peer has not answered.
     pub(crate) silent_ticks: u64,
@@ -29,17 +29,17 @@ pub(crate) struct Progress {
     pub(crate) standing: Option<Standing>,
     /// The highest heartbeat round that the peer answered.
     pub(crate) confirmed_round: u64,
-    /// The heartbeat round that was under way when the last message that needs an answer was sent.
+    /// The number of the heartbeat round at the last append or snapshot offer to the peer. Used to detect lost messages.
     pub(crate) sent_round: u64,
     /// Until this time, by the leader's clock in microseconds, the peer keeps its promise to vote for no other node.
     pub(crate) promised_until_us: u64,
     /// The index from which entries are being read back for this peer.
     pub(crate) fetching: Option<Index>,
-    /// The loss that the peer has reported. Set while the peer is behind. It does not count then.
+    /// The data loss that the peer has reported. While it is set, the peer does not count for commits.
     pub(crate) loss: Option<Loss>,
-    /// The seal that the peer has given in this term; 0 if it has given none.
+    /// The keyed hash from the peer's heartbeat responses, which the leader returns in heartbeats; 0 before the first response of the term.
     pub(crate) seal: u64,
-    /// The last wall clock that the peer has shown.
+    /// The last wall clock that the peer has reported.
     pub(crate) clock: Option<Shown>,
     /// The feature level that the peer's binary supports; 0 if the peer has not reported it.
     pub(crate) features: Level,
@@ -53,20 +53,20 @@ pub(crate) struct Progress {
 /// promoted after a round that took less than an election timeout: then it lacks few entries when it becomes a voter.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct CatchUp {
-    /// The last entry of this round.
+    /// The index that the learner must reach to complete this catch-up round.
     pub(crate) goal: Index,
-    /// For how many ticks the round has lasted.
+    /// For how many ticks the catch-up round has lasted.
     pub(crate) elapsed_ticks: u64,
 }
 
 /// The wall clock of a peer.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Shown {
-    /// The round that the peer answered. An answer to an older round shows an older time.
+    /// The heartbeat round whose response carried the clock reading. Readings from older rounds are ignored.
     pub(crate) round: u64,
-    /// Its clock in milliseconds since 1970. The peer had reached this time, so no correction for the network delay is needed.
+    /// The peer's wall clock in milliseconds since 1970. It serves as a lower bound, so it is not corrected for network delay.
     pub(crate) wall_ms: u64,
-    /// How many milliseconds its clock was ahead of the leader's, if the answer came quickly enough to tell.
+    /// How many milliseconds the peer's clock was ahead of the leader's, if the answer came quickly enough to tell.
     pub(crate) skew_ms: Option<i64>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) enum Sending {
     Replicate {
         /// The last index and the bytes of each unanswered message. Invariant: indices rise strictly.
         inflight: VecDeque<(Index, usize)>,
-        /// The sum of their bytes.
+        /// The total bytes of the entries in unanswered messages.
         inflight_bytes: usize,
     },
     /// The next entry is compacted, so the peer is offered the snapshot and fetches it. Invariant: `next` is at or before the base of the
@@ -105,14 +105,13 @@ impl Progress {
         }
     }
 
-    /// All entries up to here count as held by the peer when the leader commits.
+    /// The match index that counts for commits: `matched`, or 0 while the peer is behind.
     pub(crate) fn counted(&self) -> Index {
         if self.loss.is_some() && !planted::is(Bug::OlderCopyCounted) { Index(0) } else { self.matched }
     }
 
-    /// The peer reports a loss by its number, or 0 if it has lost nothing or has caught up. `last` is the end of the leader's log. Returns
-    /// whether the report is new. An answer to an older round is outdated: the peer may have written down its loss first, and caught up
-    /// meanwhile.
+    /// Records the number of the data loss that a peer reports; 0 if it has lost nothing or has caught up. `last` is the end of the
+    /// leader's log. Returns whether the report is new. Reports from before the peer's newest answered heartbeat round are ignored.
     ///
     /// After a new loss the leader no longer knows what the peer holds. It may still believe a late acknowledgement from before the loss.
     /// Then the next heartbeat names the acknowledged entry, and the peer reports another loss.
@@ -138,7 +137,7 @@ impl Progress {
         }
     }
 
-    /// The peer holds all entries up to `matched`. Returns whether this is new.
+    /// Records that the peer holds all entries up to `matched`. Returns whether the match index has advanced.
     ///
     /// Within a term an acknowledgement stays true however late it arrives, because the peer never truncates entries that it shares with
     /// this leader. So a late acknowledgement never lowers `matched`.
@@ -184,7 +183,7 @@ impl Progress {
         assert!(self.next <= prev, "each refusal moves the question further back");
     }
 
-    /// The next entry for the peer is compacted.
+    /// Switches to offering a snapshot, because the next entry for the peer is compacted.
     pub(crate) fn on_behind_log(&mut self) {
         if !self.wants_snapshot() {
             self.sending = Sending::Snapshot { offered: false };

@@ -7,14 +7,14 @@ use crate::entry::Membership;
 use crate::planted::{self, Bug};
 use crate::types::NodeId;
 
-/// The result of a poll.
+/// The result of counting the votes or pre-votes of an election.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum PollResult {
     /// A quorum said yes.
     Won,
     /// No quorum can say yes any more.
     Lost,
-    /// Answers are missing.
+    /// The result is still open: it depends on voters that have not answered.
     Pending,
 }
 
@@ -40,7 +40,7 @@ pub fn reached<T: Copy + Default + Ord>(membership: &Membership, value: impl Fn(
     let by_majority = |voters: &BTreeSet<NodeId>| {
         let mut values: Vec<T> = voters.iter().map(|voter| value(*voter)).collect();
         values.sort_unstable();
-        // The nodes from this place to the end of the list are a majority, and each of them has reached at least this value.
+        // The values are sorted. The voters from position `place` to the end are a majority, and each has reached at least `values[place]`.
         values.len().checked_sub(voters.len() / 2 + 1).map_or(T::default(), |place| values[place])
     };
     let reached = by_majority(&membership.voters);

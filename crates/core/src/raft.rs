@@ -39,45 +39,45 @@ pub struct Raft {
     pub(crate) installing: Option<(WriteNumber, SnapshotMeta)>,
     /// Set while the disk is full.
     pub(crate) pause: Option<Pause>,
-    /// The disk has refused a write, and no write has been handed out since.
+    /// The next write is the first one since the full disk refused a write.
     pub(crate) anew: bool,
     /// The last write that carried term and vote.
     pub(crate) hard_state_write: WriteNumber,
     /// The term and the vote that were last handed out to the disk.
     pub(crate) vote_handed: (Term, Option<NodeId>),
-    /// Whether this node would be behind after a crash: so says the last hard state that is durable.
+    /// The `behind` flag of the last durable hard state: whether this node would be behind after a crash.
     pub(crate) behind_on_disk: bool,
-    /// Invariant: never falls, at most the last entry.
+    /// The commit index. Invariant: never falls, at most the last entry.
     pub(crate) commit: Index,
-    /// Invariant: never falls, at most `commit`.
+    /// The applied index. Invariant: never falls, at most `commit`.
     pub(crate) applied: Index,
     pub(crate) role: RoleState,
     /// This node's own fitness to lead.
     pub(crate) fitness: Fitness,
-    /// Ticks since the election timer was restarted. Counts in every role but leader. A message of the leader restarts the timer, so these are
-    /// also the ticks since a follower has heard its leader.
+    /// Ticks since the election timer was restarted. Counts in every role but leader. A message of the leader restarts the timer, so this
+    /// is also the ticks since a follower has heard its leader.
     pub(crate) election_elapsed_ticks: u64,
-    /// The election timer fires after this many ticks: between one and two election timeouts.
+    /// The election timer fires after this many ticks: between one and two election timeouts, plus a delay for a low priority.
     pub(crate) election_due_ticks: u64,
     /// The wall clock at the last tick.
     pub(crate) wall_ms: u64,
     /// Promises that this node has given to leaders, and the clock that they are measured by.
     pub(crate) promised: Promised,
-    /// The number of the last write that was handed out.
+    /// The number of the last write that was handed to the disk.
     pub(crate) write_number: WriteNumber,
     /// Whether the state machine waits for entries that are being read back from the log.
     pub(crate) reading_back: bool,
-    /// The index of the membership that was reported last. Between turns that of the newest one.
+    /// The index of the last membership reported as `Fact::Members`. Between turns it is the index of the newest membership.
     pub(crate) members_told: Index,
     pub(crate) repair: Repair,
-    /// The wait of a node that has just started, before it votes.
+    /// Set while this node must wait before it votes: after a start, or after it has noticed a data loss.
     pub(crate) greeting: Option<Greeting>,
-    /// The random number of the loss if this node is behind, else 0.
+    /// The random number that identifies this node's data loss while the node is behind, else 0.
     pub(crate) loss: u64,
-    /// Messages that promise something that may not be durable yet. All are of the current term: a node that has adopted a newer term makes
-    /// no promise in an older one.
+    /// Outgoing messages, such as votes and acknowledgements, that must wait until this node's state is durable. All are of the current
+    /// term: they are dropped when the term changes.
     pub(crate) promises: Vec<Envelope>,
-    /// The other outputs of the turn, until `ready` takes them.
+    /// The outputs collected during the turn, until `ready` returns them. Messages that wait for a write are in `promises` instead.
     pub(crate) out: Ready,
 }
 
@@ -91,8 +91,8 @@ impl Raft {
         if let Err(error) = config.validate() {
             panic!("the configuration is valid: {error}");
         }
-        // The state of the snapshot was committed in the term of the snapshot at the latest. This node may have seen that term without
-        // having written it down, and must not answer the leader of an older term.
+        // Adopt the term of the snapshot if it is newer: the node may have crashed before it persisted that term. In an older term the node
+        // could acknowledge entries of the snapshot to a leader that has other entries at those indices.
         let mut hard_state = stored.hard_state;
         let snapshot_term = stored.snapshot.as_ref().map_or(Term(0), |snapshot| snapshot.term);
         if snapshot_term > hard_state.term {
@@ -103,7 +103,7 @@ impl Raft {
         let state_lost = stored.snapshot_lost.is_some();
         assert!(state_lost || snapshot.index >= stored.base.index, "a snapshot holds the compacted entries");
         assert!(!state_lost || stored.snapshot.is_none(), "a state that is lost is not there");
-        // Compacted entries were committed, also if the state that they led to is lost.
+        // Compacted entries are committed, even if the snapshot that covered them is lost.
         let commit = snapshot.index.max(stored.base.index);
         assert!(snapshot.index <= stored.last.index, "log and snapshot meet");
         assert!(hard_state.term >= stored.last.term, "the term of a node is at least that of its last entry");
@@ -152,7 +152,7 @@ impl Raft {
         let was_damaged = !self.log.damage.is_none();
         match input {
             Input::Tick { elapsed, wall_ms } => self.on_tick(elapsed, wall_ms),
-            // Comes with every turn, and does not change anything that is checked below.
+            // The clock input comes in every turn and cannot break the invariants, so it skips the checks at the end of `step`.
             Input::Clock { monotonic_us } => return self.on_clock(monotonic_us),
             Input::Received(envelope) => self.on_envelope(envelope),
             Input::Propose { ticket, command, timestamp_ms } => {
@@ -196,21 +196,21 @@ impl Raft {
             self.cap_promises(&mut promises);
         }
         let mut ready = std::mem::take(&mut self.out);
-        // If there is nothing new to write, the promises may still depend on a write that is under way. Writes are carried out in order, so an
-        // empty write after it holds the promises back until it is durable.
+        // Even with nothing new to write, votes and acknowledgements may depend on a pending write. Writes complete in order, so an empty
+        // write holds these messages back until the pending write is durable.
         let must_wait = !promises.is_empty() && self.log.writes_under_way() > 0;
         if writes_log || writes_hard_state || must_wait {
             ready.write = Some(self.begin_write(promises));
         } else {
             ready.send.extend(promises);
         }
-        // Entries that are not on the own disk yet are not applied: after a restart the state machine would be ahead of the log.
+        // Entries that are not on this node's disk yet are not applied: after a restart the state machine would be ahead of the log.
         ready.apply_through = self.commit.min(self.log.persisted());
         self.check_watermarks();
         ready
     }
 
-    /// Hands out everything that is not yet on its way to the disk, with the messages that wait for it.
+    /// Builds the next write from the unwritten hard state, snapshot and entries, with the messages that must wait for it.
     fn begin_write(&mut self, mut promises: Vec<Envelope>) -> Write {
         self.write_number = WriteNumber(self.write_number.0.checked_add(1).expect("writes are never 2^64"));
         let number = self.write_number;
@@ -229,7 +229,7 @@ impl Raft {
             install = self.install.take();
             repaired = self.log.damage.begin_write(number);
             self.installing = install.clone().map(|meta| (number, meta)).or(self.installing.take());
-            // The write that tests a full disk is no larger than the refused write.
+            // A retry on a full disk is kept small: its entries are limited like those of one append message.
             let bytes_max = if self.is_paused() { self.config.append_bytes_max } else { usize::MAX };
             let carries_more = install.is_some() || !repaired.is_empty();
             entries = self.log.begin_write(number, bytes_max, carries_more);
@@ -251,8 +251,8 @@ impl Raft {
         }
     }
 
-    /// All writes up to `number` are durable. So the own vote and the leader's own copies of entries may count, and more entries may be
-    /// applied.
+    /// All writes up to `number` are durable. So a candidate's own vote and the leader's own copies of entries may count, and more entries
+    /// may be applied.
     fn on_persisted(&mut self, number: WriteNumber) {
         assert!(number <= self.write_number, "only a write that was handed out becomes durable");
         if !self.log.on_persisted(number) {
@@ -274,7 +274,7 @@ impl Raft {
         }
     }
 
-    /// A read for the state machine has begun or ended. Its end shows that the disk works.
+    /// Records that a disk read of entries for the state machine has begun or ended. A completed read shows that the disk works.
     fn on_reading_back(&mut self, reading: bool) {
         assert!(self.reading_back != reading, "one batch is read back for the state machine at a time");
         self.reading_back = reading;
@@ -285,7 +285,7 @@ impl Raft {
         }
     }
 
-    /// The state machine has applied all entries up to `index`, so they may leave the memory.
+    /// The state machine has applied all entries up to `index`, so they may be evicted from memory.
     fn on_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only committed entries are applied");
         self.applied = self.applied.max(index);
@@ -308,7 +308,7 @@ impl Raft {
             return self.ignore(from, reason);
         }
         self.hear_for_repair(from);
-        // Pre-votes name a term in which no node stands for election yet. Repairs mean the same in every term.
+        // These messages skip the term rules: pre-votes name a future term, and repair messages are valid in every term.
         let is_of_any_term = matches!(
             message,
             Message::PreVoteRequest { .. }
@@ -329,7 +329,7 @@ impl Raft {
             }
             self.adopt_term(term);
         }
-        // A leader created the entries of a donation. The term of the voter that sends them does not matter.
+        // A donation is accepted even from a voter in an older term, because a leader created its entries, not the voter.
         let is_older = term < self.hard_state.term && !matches!(message, Message::Donation { .. });
         if is_older && !is_of_any_term {
             self.on_older_term(from, &message);
@@ -338,7 +338,7 @@ impl Raft {
         }
     }
 
-    /// A message of the current term, or one that does not depend on the term.
+    /// Dispatches a message that is of the current term or does not depend on the term.
     fn on_message(&mut self, from: NodeId, term: Term, message: Message) {
         match message {
             Message::PreVoteRequest { last } => self.on_pre_vote_request(from, term, last),
@@ -378,8 +378,8 @@ impl Raft {
         }
     }
 
-    /// A message of an older term. If it expects an answer, the answer tells the sender the newer term. Otherwise a node with a higher term
-    /// and its leader would ignore each other for ever (etcd #8243).
+    /// Handles a message of an older term. If it expects an answer, the answer tells the sender the newer term. Otherwise a node with a
+    /// higher term and its leader would ignore each other for ever (etcd #8243).
     fn on_older_term(&mut self, from: NodeId, message: &Message) {
         let hint = EntryId::ZERO;
         match message {
@@ -390,8 +390,8 @@ impl Raft {
             Message::SnapshotOffer { .. } => {
                 self.send(from, Message::AppendRejected { prev: Index(0), hint });
             }
-            // The answer names no round. Rounds start at 0 in each term, and the sender may lead this term too: the answer would confirm
-            // the round of the same number, which may not have begun yet.
+            // Answer with round 0. Round numbers restart in each term, and the sender may lead the current term too. It would mistake the
+            // old number for a round of the current term.
             Message::Heartbeat { .. } => self.answer_heartbeat(from, 0, 0),
             Message::AppendResponse { matched } if planted::is(Bug::OldAcknowledgementCounted) => {
                 self.on_append_response(from, *matched);
@@ -417,8 +417,8 @@ impl Raft {
         self.set_hard_state(HardState { term, vote: None, ..self.hard_state });
     }
 
-    /// Changes term and vote. Promises of an older term are dropped: they may concern entries or votes that the next write does not
-    /// contain.
+    /// Changes term and vote. If the term changes, unsent votes and acknowledgements of the old term are dropped: the next write may not
+    /// contain the data that they confirm.
     pub(crate) fn set_hard_state(&mut self, hard_state: HardState) {
         assert!(hard_state.term >= self.hard_state.term, "terms only rise");
         if hard_state.term == self.hard_state.term {
@@ -430,12 +430,12 @@ impl Raft {
         self.hard_state_is_new = true;
     }
 
-    /// Sends a message that promises nothing, in the current term.
+    /// Sends a message in the current term, without waiting for a disk write.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         self.send_in(self.hard_state.term, to, message);
     }
 
-    /// Sends a message that promises nothing, and names this term.
+    /// Sends a message with the given `term`, without waiting for a disk write.
     pub(crate) fn send_in(&mut self, term: Term, to: NodeId, message: Message) {
         assert!(!message.needs_write(), "a message that rests on a write leaves after the write");
         self.out.send.push(Envelope { from: self.config.node, to, term, message });
@@ -463,7 +463,7 @@ impl Raft {
         self.out.facts.push(Fact::Ignored { from, reason });
     }
 
-    /// All entries up to `index` are committed. No effect if this is known.
+    /// Advances the commit index to `index`, if `index` is higher.
     pub(crate) fn commit_through(&mut self, index: Index) {
         if index > self.commit {
             self.log.on_committed(self.commit, index);
@@ -472,7 +472,7 @@ impl Raft {
         assert!(self.commit >= index, "the commit index never falls");
     }
 
-    /// The next timer fires after this many ticks, at least 1.
+    /// The ticks until the next timer fires, at least 1.
     pub fn next_deadline_ticks(&self) -> u64 {
         let left = if let RoleState::Leader(leader) = &self.role {
             self.config.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed_ticks)
@@ -489,7 +489,7 @@ impl Raft {
         self.log.entries(from, through, bytes_max)
     }
 
-    /// This node.
+    /// The id of this node.
     pub fn node(&self) -> NodeId {
         self.config.node
     }
@@ -513,7 +513,7 @@ impl Raft {
         self.hard_state.term
     }
 
-    /// All entries up to here are committed.
+    /// The index of the last entry that this node knows to be committed.
     pub fn commit_index(&self) -> Index {
         self.commit
     }

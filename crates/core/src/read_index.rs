@@ -22,7 +22,7 @@ pub(crate) struct Reads {
 /// The reads of one heartbeat round.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct ReadRound {
-    /// The round.
+    /// The number of the heartbeat round that the reads wait for.
     pub(crate) round: u64,
     /// The commit index when the round began.
     pub(crate) index: Index,
@@ -31,7 +31,7 @@ pub(crate) struct ReadRound {
 }
 
 impl Reads {
-    /// A read came in.
+    /// Queues a new read, which waits for the next heartbeat round.
     pub(crate) fn hold(&mut self, ticket: u64) {
         self.held.push(ticket);
         self.len += 1;
@@ -44,7 +44,7 @@ impl Reads {
         std::mem::take(&mut self.held)
     }
 
-    /// Round `round` begins now, with this commit index, for all reads that wait for a round.
+    /// Assigns all queued reads to the new heartbeat round `round`, with the commit index `index` as their read index.
     pub(crate) fn begin_round(&mut self, round: u64, index: Index) {
         assert!(self.rounds.back().is_none_or(|newest| newest.round < round), "rounds only rise");
         assert!(self.rounds.back().is_none_or(|newest| newest.index <= index), "commit indices never fall");

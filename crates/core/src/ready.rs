@@ -1,5 +1,5 @@
-//! The interface of the core: an `Input` goes in, a `Ready` comes out. `Ready` keeps every message that promises durability inside the
-//! write that makes the promise true (thesis 3.8, 10.2.1).
+//! The interface of the core: an `Input` goes in, a `Ready` comes out. Votes and acknowledgements are attached to the write that they
+//! depend on, so they cannot be sent before it is durable (thesis 3.8, 10.2.1).
 
 use std::sync::Arc;
 
@@ -11,50 +11,50 @@ use crate::message::Envelope;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
-/// Everything that can happen to a node.
+/// An input to the Raft core: elapsed time, a message, a request, or a report from the disk, the network or the state machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// Time has passed.
+    /// Advances the timers of the node, and updates its wall clock.
     Tick {
-        /// How many ticks have passed since the last such input.
+        /// How many ticks have passed since the last `Tick`.
         elapsed: u64,
         /// The wall clock in milliseconds, for the timestamps of entries that the core creates itself.
         wall_ms: u64,
     },
-    /// The monotonic clock in microseconds, from any start. It never falls, runs on while the process or the machine sleeps, and is read
-    /// after all other inputs of the turn have arrived. It comes first in each turn. Only leases need it: without it there is no lease, and
-    /// a node that has to give promises votes for no candidate.
+    /// The monotonic clock in microseconds, with any origin. It never falls, and keeps running while the process or the machine sleeps. The
+    /// caller reads it after all other inputs of the turn have arrived, and passes it first. Leases and the uptime of entries depend on it.
+    /// A node with leases does not vote until it has received this input.
     Clock {
-        /// The time that the clock shows.
+        /// The reading of the monotonic clock, in microseconds.
         monotonic_us: u64,
     },
     /// A message arrived from a peer.
     Received(Envelope),
     /// Append a command, if this node leads.
     Propose {
-        /// Comes back in [`Ready::accepted`] or [`Ready::refused`].
+        /// Identifies the proposal. It is returned in [`Ready::accepted`] or [`Ready::refused`].
         ticket: u64,
-        /// The command.
+        /// The bytes for the state machine.
         command: Bytes,
         /// The wall clock in milliseconds.
         timestamp_ms: u64,
     },
     /// Ask for an index that a linearizable read must have applied, if this node leads (thesis 6.4).
     ReadIndex {
-        /// Comes back in [`Ready::reads`] or [`Ready::refused`].
+        /// Identifies the read. It is returned in [`Ready::reads`], `Ready::leased` or [`Ready::refused`].
         ticket: u64,
     },
     /// All writes up to this number are durable.
     Persisted(WriteNumber),
-    /// The disk had no room for this write. Neither this write nor the later ones that are under way are carried out, and the log is
-    /// as it was before. The caller drops all writes until the first one with [`Write::after_refusal`].
+    /// The disk had no space for this write. Neither this write nor the later ones that are under way are carried out, and the log is as it
+    /// was before. The caller drops all writes until the first one with [`Write::after_refusal`].
     NoRoom {
         /// The first write that is not carried out.
         from: WriteNumber,
     },
     /// The state machine has applied all entries up to this index. The core may drop them from memory.
     Applied(Index),
-    /// The answer to a [`Fetch`]: entries read back from the log, for a peer behind the window in memory.
+    /// The answer to a [`Fetch`]: entries for a lagging peer, read from disk because they are no longer in memory.
     Fetched {
         /// The peer that needs the entries.
         peer: NodeId,
@@ -68,8 +68,8 @@ pub enum Input {
         /// Consecutive entries from the requested index on; none if the log has been compacted meanwhile.
         entries: Vec<Entry>,
     },
-    /// Whether the state machine waits for entries that are being read back from the log. Sent when such a read begins and when it ends. In
-    /// between the disk owes an answer.
+    /// Whether the state machine waits for entries that are being read back from the log. Sent when such a read begins and when it ends. A
+    /// leader uses it to detect a hanging disk.
     ReadingBack(bool),
     /// This node took a snapshot of its own state that ends with this entry, and it is durable.
     SnapshotTaken {
@@ -86,12 +86,12 @@ pub enum Input {
     },
     /// Messages to this peer were dropped before they left (queue overflow, connection lost). The leader must probe the peer.
     Dropped {
-        /// The peer.
+        /// The peer whose messages were dropped.
         peer: NodeId,
     },
     /// A peer has accepted the connection of this node since its start, so it knows of no newer start of this node.
     Accepted {
-        /// The peer.
+        /// The peer that accepted the connection.
         by: NodeId,
     },
     /// A peer has refused the connection of this node, because it knows a newer start of it: the data folder is an older copy.
@@ -102,16 +102,16 @@ pub enum Input {
     Campaign,
     /// Hand the leadership over, if this node leads (thesis 3.10).
     Transfer {
-        /// Comes back in [`Ready::ended`].
+        /// Identifies the request. It is returned in [`Ready::ended`].
         ticket: u64,
         /// The next leader; `None` leaves the choice to this leader.
         to: Option<NodeId>,
     },
     /// Change the members, if this node leads (thesis chapter 4).
     Change {
-        /// Comes back in [`Ready::ended`].
+        /// Identifies the request. It is returned in [`Ready::ended`].
         ticket: u64,
-        /// The wanted change.
+        /// The requested membership change.
         change: Change,
     },
 }
@@ -122,33 +122,33 @@ pub enum Input {
 pub struct Ready {
     /// The data that must reach the disk, with the messages that wait for it. Writes are carried out in order of their numbers.
     pub write: Option<Write>,
-    /// Messages that may leave now, because they promise nothing that is not durable.
+    /// Messages that may be sent at once, because they depend on no pending write.
     pub send: Vec<Envelope>,
     /// Proposals that were appended to the log: ticket and entry.
     pub accepted: Vec<(u64, EntryId)>,
     /// Proposals and reads that were refused before they had any effect. A retry is safe.
     pub refused: Vec<(u64, Refusal)>,
-    /// Reads that are linearizable once this index is applied.
+    /// Reads that a heartbeat round has confirmed: ticket and read index. A read is linearizable once its index is applied.
     pub reads: Vec<(u64, Index)>,
-    /// Reads that a lease answered without a heartbeat round. They are linearizable once this index is applied.
+    /// Reads that the lease has confirmed without a heartbeat round: ticket and read index. A read is linearizable once its index is applied.
     pub leased: Vec<(u64, Index)>,
-    /// For these reads: the time that the leader would give to an entry now, in milliseconds since 1970.
+    /// The timestamp for `reads` and `leased`: the time that the leader would give to an entry now, in milliseconds since 1970.
     pub read_ms: u64,
-    /// All entries up to here may be applied: min(commit index, persisted index).
+    /// All entries up to this index may be applied: min(commit index, persisted index).
     pub apply_through: Index,
     /// Entries to read back from the log, each answered by [`Input::Fetched`] or [`Input::FetchedForRepair`].
     pub fetches: Vec<Fetch>,
     /// Transfers of the leadership and changes of the membership that have ended, each exactly once.
     pub ended: Vec<(u64, ClusterEnd)>,
-    /// Snapshots that the leader offers because this node needs entries that the leader has compacted: the leader, and the last entry that
-    /// the snapshot covers. Repeated until this node has caught up.
+    /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or
+    /// any node that answers a repair request. Repeated until this node has caught up.
     pub offers: Vec<(NodeId, EntryId)>,
-    /// The received snapshot with this last entry is not needed: this node has all that it covers.
+    /// The last entry of a received snapshot that this node does not install, because the snapshot is not needed or not valid.
     pub refused_snapshot: Option<EntryId>,
     /// A peer has lost its state, and the newest snapshot of this node does not reach far enough to restore it. The caller should take a
     /// new one soon.
     pub snapshot_wanted: bool,
-    /// Events for the log and the metrics. The caller may ignore them.
+    /// Events for logging and metrics. The caller may ignore them.
     pub facts: Vec<Fact>,
 }
 
@@ -162,8 +162,8 @@ pub struct Write {
     pub after_refusal: bool,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// The received snapshot to install; it comes before the entries. If the log holds the last entry of the snapshot, the entries after it
-    /// stay, because this node has acknowledged them. Otherwise all entries go. In both cases the log then starts after the snapshot.
+    /// The received snapshot to install; it comes before the entries. If the log holds the last entry of the snapshot, the entries after it stay,
+    /// because this node has acknowledged them. Otherwise all entries are removed. In both cases the log then starts after the snapshot.
     pub install: Option<SnapshotMeta>,
     /// Entries that replace damaged ones with the same ids ([`crate::stored::Stored::damaged`]), in ascending order. The log writes their
     /// bytes in place and truncates nothing. Once the write is durable the entries are repaired. They come after the install and before the
@@ -225,11 +225,11 @@ impl Durable {
 pub struct Fetch {
     /// The peer that needs the entries.
     pub peer: NodeId,
-    /// The reason why the peer needs them. It decides which input is the answer.
+    /// Why the peer needs the entries. This decides which `Input` must return them.
     pub purpose: FetchFor,
-    /// The first index.
+    /// The index of the first entry to read.
     pub from: Index,
-    /// The last index at most.
+    /// The index of the last entry to read, unless `bytes_max` is reached earlier.
     pub through: Index,
     /// The most bytes to read; at least one entry is read.
     pub bytes_max: usize,
@@ -256,7 +256,7 @@ pub enum Refusal {
     HandingOver,
     /// The disk of this node is full, so it gives up the leadership.
     DiskFull,
-    /// Too many bytes wait for their commit.
+    /// The leader has reached a limit: too many bytes wait to be committed or applied, or too many reads wait.
     Overloaded,
     /// The command is larger than `Config::command_bytes_max`.
     TooLarge,
@@ -265,10 +265,10 @@ pub enum Refusal {
 /// How a request of an operator ended: a transfer of the leadership, or a change of the members.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum ClusterEnd {
-    /// The transfer was not necessary, because `node` leads already. Or the change is committed, and has added `node`, if any: a node that was
-    /// added as a voter is a learner first and becomes a voter automatically.
+    /// The request succeeded: the membership change is committed, or the target of the transfer already leads. A node that was added as a
+    /// voter starts as a learner, and is promoted automatically.
     Done {
-        /// The node.
+        /// The node that the change has added, if any. For a transfer, the node that already leads.
         node: Option<NodeId>,
     },
     /// This node has stopped leading during a transfer. Most likely the successor leads, or will lead in a moment.
@@ -278,11 +278,11 @@ pub enum ClusterEnd {
     },
     /// This node has stopped leading during a change. If the change is in the log of the next leader, that leader completes it.
     LeadershipLost,
-    /// Nothing was changed.
+    /// The request was refused for this reason. Nothing was changed.
     Refused(ClusterRefusal),
 }
 
-/// What happened, for the log, the metrics and the golden scripts.
+/// An event in the protocol, reported for logging, metrics and the golden test scripts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Fact {
     /// The node asks whether it would win an election in this term.
@@ -293,61 +293,61 @@ pub enum Fact {
     BecameLeader(Term),
     /// The node stopped leading.
     SteppedDown {
-        /// The term that it led.
+        /// The term that the node led.
         term: Term,
-        /// The reason, as a text.
+        /// Why the leader stepped down, as text for the operator.
         reason: &'static str,
     },
     /// The node follows this leader.
     Follows {
-        /// The term.
+        /// The term of the leader that the node now follows.
         term: Term,
-        /// The leader.
+        /// The leader that the node now follows.
         leader: NodeId,
     },
     /// Another membership is in force at this node, committed or not.
     Members {
-        /// The index of its entry.
+        /// The log index of the membership entry.
         index: Index,
-        /// The membership.
+        /// The membership that is now in force.
         members: Arc<Membership>,
     },
     /// The leader has started a leadership transfer.
     HandsOver {
-        /// The successor.
+        /// The node that is to become the leader.
         to: NodeId,
     },
     /// A candidate received entries that its log lacked from a voter.
     Adopted {
-        /// The voter.
+        /// The voter that sent the entries.
         from: NodeId,
         /// The last entry of the candidate's log now.
         through: EntryId,
     },
     /// The leader has started a leadership transfer on its own decision.
     GivesWay {
-        /// The successor.
+        /// The node that is to become the leader.
         to: NodeId,
-        /// The reason, as a text.
+        /// Why the leader hands over, as text for the operator.
         reason: &'static str,
     },
     /// The leader gives up its lease because of a leadership transfer.
     LeaseGivenUp,
     /// This node refused its vote, or did not stand for election, because it may have promised a leader not to.
     VoteWithheld {
-        /// The candidate.
+        /// The candidate that did not get the vote; it may be this node itself.
         from: NodeId,
-        /// Whether the promise may date from before the last start of this node.
+        /// Whether the vote was withheld because this node has just started, and may have forgotten a lease promise.
         after_start: bool,
     },
-    /// The successor did not take over in time. The leader goes on.
+    /// The successor did not take over in time. The old leader continues to lead.
     LeadsOn {
-        /// The successor.
+        /// The node that failed to take over the leadership.
         to: NodeId,
     },
-    /// The disk is full. This node takes no entries and does not lead until there is room.
+    /// The disk is full. This node takes no entries and does not lead until there is free space.
     Paused,
-    /// There is room on the disk again.
+    /// The pause for a full disk has ended: the node takes entries again.
     Resumed,
     /// A newer leader's log replaced the entries from this index on. Never at or below the commit index.
     Truncated {
@@ -368,23 +368,23 @@ pub enum Fact {
         /// The last lost entry.
         last: EntryId,
     },
-    /// A peer that has lost its state reported which entries the state covered. Those entries are committed, and this node holds them.
+    /// The leader advanced its commit index, because a peer reported which entries its lost snapshot had covered.
     CommittedElsewhere {
-        /// The last entry that the lost state covered.
+        /// The last entry that became committed by the peer's report.
         last: EntryId,
-        /// The peer.
+        /// The peer that has lost its snapshot.
         by: NodeId,
     },
-    /// The state before the first entry of the log is lost. A peer must send a snapshot.
+    /// The snapshot that covered the compacted entries is lost. A peer must send a snapshot.
     StateLost {
         /// The entry before the first one in the log.
         behind: EntryId,
     },
-    /// Peers have sent back damaged entries.
+    /// A peer has sent intact copies of entries that are damaged at this node.
     Repaired {
-        /// The number of entries.
+        /// The number of repaired entries.
         entries: u64,
-        /// The peer.
+        /// The peer that sent the intact entries.
         from: NodeId,
     },
     /// All damage is repaired: the replacements are on the disk, or a snapshot that covers the damage is being written. If the power fails
@@ -393,7 +393,7 @@ pub enum Fact {
     /// This node holds less than it acknowledged, because its data folder is an older copy. It neither votes nor counts until it has caught
     /// up.
     Behind {
-        /// The last entry that it holds.
+        /// The last entry that the node still holds.
         last: EntryId,
     },
     /// This node was behind, and now holds again all entries that it may have acknowledged.
@@ -403,18 +403,18 @@ pub enum Fact {
     },
     /// The difference between a member's wall clock and those of a quorum has exceeded the bound, or is within it again.
     Clock {
-        /// The member.
+        /// The member whose wall clock was compared.
         node: NodeId,
-        /// How many milliseconds the clock is ahead.
+        /// How many milliseconds the member's clock is ahead of the quorum's time; negative if it is behind.
         by_ms: i64,
-        /// Whether the difference exceeds the bound.
+        /// Whether the clock skew exceeds `Config::clock_skew_max_ms`.
         is_off: bool,
     },
     /// A message was dropped because no correct peer sends it.
     Ignored {
-        /// The sender.
+        /// The sender of the dropped message.
         from: NodeId,
-        /// The reason, as a text.
+        /// Why the message was dropped, as text for the operator.
         reason: &'static str,
     },
 }

@@ -19,7 +19,7 @@ use crate::state::Repair;
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
-    /// Time has passed at a node that may be damaged.
+    /// Advances the repair timer of a damaged node, and sends the next repair request when it is due.
     pub(crate) fn on_repair_tick(&mut self, elapsed: u64) {
         if self.wants_repair() {
             self.repair.elapsed_ticks = self.repair.elapsed_ticks.saturating_add(elapsed);
@@ -36,7 +36,7 @@ impl Raft {
         }
     }
 
-    /// The ticks until the next request is due.
+    /// The ticks until the next repair request is due; `None` if no data is missing.
     pub(crate) fn repair_deadline_ticks(&self) -> Option<u64> {
         if !self.wants_repair() {
             return None;
@@ -46,18 +46,18 @@ impl Raft {
         Some(due.saturating_sub(self.repair.elapsed_ticks))
     }
 
-    /// Whether bytes or the state are missing that only a peer can send.
+    /// Whether this node needs a peer to send it damaged entries or a replacement for its lost snapshot.
     fn wants_repair(&self) -> bool {
         self.log.damage.state_lost || self.log.damage.missing().next().is_some()
     }
 
-    /// For how many ticks this node waits for an answer.
+    /// For how many ticks this node waits for the answer to a repair request.
     fn repair_answer_ticks(&self) -> u64 {
         self.config.heartbeat_ticks.saturating_mul(2)
     }
 
-    /// Starts a round in which all known nodes are asked, one after the other. The newest membership entry may be damaged. So the members
-    /// of an older membership and the nodes in the settings are asked too. This affects no decision.
+    /// Starts a repair round, which asks all known nodes one after the other. The newest membership entry may be damaged, so the round also
+    /// includes the nodes in the settings and the nodes that have sent messages.
     fn begin_round(&mut self) {
         let mut peers: BTreeSet<NodeId> = self.membership().members();
         peers.extend(self.config.addresses.keys());
@@ -75,7 +75,7 @@ impl Raft {
         self.ask_next();
     }
 
-    /// Asks the next peer of the round. After the last one, the next round asks for later entries, after a pause.
+    /// Sends the repair request to the next peer. If all peers were asked without success, the next round asks for later entries, after a pause.
     fn ask_next(&mut self) {
         self.repair.elapsed_ticks = 0;
         self.repair.asked = self.repair.unasked.pop();
@@ -86,7 +86,7 @@ impl Raft {
         }
     }
 
-    /// The ids for the next request.
+    /// The ids of the missing entries to ask for in the next repair request.
     fn wanted(&self) -> Vec<EntryId> {
         let from_cursor = self.log.damage.missing().filter(|id| id.index >= self.repair.cursor);
         let wanted: Vec<EntryId> = from_cursor.take(REPAIR_IDS_MAX).collect();
@@ -117,7 +117,7 @@ impl Raft {
         let consecutive =
             held.iter().enumerate().take_while(|(place, id)| id.index.0 == first.index.0 + *place as u64);
         let through = consecutive.last().map_or(first.index, |(_, id)| id.index);
-        // If this node reads for another one, the peer will ask again.
+        // If another disk read for a repair is under way, the request is dropped. The peer will retry.
         self.read_for(from, None, first.index, through);
     }
 
@@ -137,9 +137,9 @@ impl Raft {
         is_free
     }
 
-    /// A snapshot covers only committed entries, so a node whose state is lost still knows that those entries are committed. The leader may
-    /// need this information: without the copies of that node it might not be able to commit anything, and so could not take a snapshot
-    /// that restores the node. The node may lie, so its report counts as one copy, like an acknowledgement.
+    /// Advances the leader's commit index when a voter reports that its lost snapshot covered the entries up to `behind`. That voter cannot
+    /// acknowledge entries, so without its report the leader might never commit them, and never take the snapshot that restores the voter.
+    /// The voter may lie, so its report counts only as one acknowledgement.
     fn learn_from_lost_state(&mut self, from: NodeId, behind: EntryId) {
         let RoleState::Leader(leader) = &self.role else { return };
         let membership = self.membership();
@@ -171,8 +171,8 @@ impl Raft {
             && !self.log.damage.is_hole(id.index)
     }
 
-    /// Answers without entries. If the snapshot of this node covers the wanted entries, it is offered. If it does not reach far enough for
-    /// a node that has lost its state, the caller is asked to take a new one.
+    /// Answers a repair request without entries. If the snapshot of this node covers the wanted entries, it is offered. If it does not
+    /// reach far enough for a node that has lost its state, the caller is asked to take a new one.
     fn offer_state(&mut self, from: NodeId, wanted: &[EntryId], behind: Option<EntryId>) {
         let (base, snapshot) = (self.log.base, self.snapshot);
         let is_covered = wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);
@@ -182,7 +182,7 @@ impl Raft {
         self.send(from, Message::RepairResponse { entries: Vec::new(), snapshot });
     }
 
-    /// Entries for a peer have been read back; none if they were compacted meanwhile.
+    /// Sends entries that were read from disk to `peer`, as a repair or a donation. `entries` is empty if they were compacted meanwhile.
     pub(crate) fn on_fetched_for_repair(&mut self, peer: NodeId, entries: Vec<Entry>) {
         match self.repair.reading_for.take_if(|(reading_for, _)| *reading_for == peer) {
             Some((_, Some(_))) if entries.is_empty() => {}
@@ -193,8 +193,8 @@ impl Raft {
         }
     }
 
-    /// The answer of a peer. Only entries that are missing here under exactly the same id are taken. No further check is needed, because an
-    /// id identifies one entry.
+    /// Handles a peer's answer to a repair request. Only entries that are missing here under exactly the same id are taken. No further
+    /// check is needed, because an id identifies one entry.
     pub(crate) fn on_repair_response(&mut self, from: NodeId, entries: &[Entry], snapshot: EntryId) {
         let taken = entries.iter().filter(|entry| self.log.cure(entry)).count() as u64;
         if taken > 0 {
@@ -246,9 +246,9 @@ impl Raft {
     }
 }
 
-/// The most entries in one request.
+/// The maximum number of entry ids in one repair request.
 pub(crate) const REPAIR_IDS_MAX: usize = 256;
 /// A damaged node remembers at most this many senders.
 const HEARD_LEN_MAX: usize = 32;
-/// The longest pause between two fruitless rounds, in election timeouts.
+/// The longest pause between two unsuccessful repair rounds, in election timeouts.
 const REPAIR_PAUSE_TIMEOUTS_MAX: u64 = 8;

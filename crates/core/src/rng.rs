@@ -3,7 +3,7 @@
 
 use crate::config::SEED_WITHOUT_CHANCE;
 
-/// A generator that is not for secrets.
+/// A seeded pseudo-random number generator. It is not cryptographically secure.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Rng {
     state: [u64; 4],
@@ -40,7 +40,7 @@ impl Rng {
         result
     }
 
-    /// A number below `bound`. The bias of the remainder is below 2^-20 for all bounds that timeouts have.
+    /// A random number below `bound`. The modulo bias is below 2^-20 for every valid election timeout.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "nothing is below zero");
         self.next() % bound

@@ -16,7 +16,7 @@ pub(crate) enum RoleState {
     PreCandidate(Candidate),
     /// Stands for election.
     Candidate(Candidate),
-    /// Orders the log.
+    /// Accepts proposals and replicates the log to the other members.
     Leader(Box<Leader>),
 }
 
@@ -43,19 +43,19 @@ pub(crate) struct Leader {
     pub(crate) round: u64,
     /// Reads that wait for a heartbeat round.
     pub(crate) reads: Reads,
-    /// The no-op that began the term. Once it is committed, this leader knows the newest commit index (thesis 6.4).
+    /// The index of the no-op that began the term. Once it is committed, this leader knows the newest commit index (thesis 6.4).
     pub(crate) term_first: Index,
     /// The leadership transfer that is under way.
     pub(crate) transfer: Option<Transfer>,
-    /// The request that is answered when the change of the members under way is complete, and the node that the change added.
+    /// The ticket of the membership change in progress, and the node that the change adds, if any.
     pub(crate) asker: Option<(u64, Option<NodeId>)>,
-    /// What this leader measures about its own leadership.
+    /// The measurements by which this leader decides whether another node should lead.
     pub(crate) watch: Watch,
     /// The wall clocks of the members.
     pub(crate) clocks: Clocks,
-    /// The uptime of the last entry before this term.
+    /// The cluster uptime in the last entry before this term, in milliseconds. The uptime of new entries counts on from it.
     pub(crate) uptime_start_ms: u64,
-    /// The monotonic clock of this leader at its election, in microseconds; `None` if it was not told that clock.
+    /// The monotonic clock of this leader at its election, in microseconds; `None` if it had received no `Input::Clock`.
     pub(crate) elected_us: Option<u64>,
     /// The heartbeat rounds that the lease is based on.
     pub(crate) lease: Lease,
@@ -66,9 +66,9 @@ pub(crate) struct Leader {
 pub(crate) struct Transfer {
     /// The operator's request that is answered at the end; none if the leader hands over by itself.
     pub(crate) ticket: Option<u64>,
-    /// The successor. While the leader waits, the node that is the most likely one.
+    /// The successor. Unless `is_named` is set, the leader may choose another node while this one cannot take over.
     pub(crate) to: NodeId,
-    /// The operator named the successor, so the leader chooses no other node.
+    /// The successor is fixed, by the operator or by the leader's fitness check, so the leader chooses no other node.
     pub(crate) is_named: bool,
     /// The successor can take over now: the leader takes no proposals until the transfer ends.
     pub(crate) has_begun: bool,
@@ -78,17 +78,17 @@ pub(crate) struct Transfer {
     pub(crate) elapsed_ticks: u64,
 }
 
-/// What a leader measures about its own leadership (`watch.rs`).
+/// The measurements by which a leader decides whether another node should lead (`watch.rs`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Watch {
     /// For how many ticks this node has led.
     pub(crate) led_ticks: u64,
     /// For how many ticks entries have waited while none was committed.
     pub(crate) uncommitted_ticks: u64,
-    /// The commit index when this node's disk was first seen behind it, and the ticks since then. `None` once the disk has reached that
-    /// index.
+    /// Set while the leader's disk lags behind the commit index: the commit index when the lag began, and the ticks since then. Cleared
+    /// once the disk reaches that index.
     pub(crate) behind: Option<(Index, u64)>,
-    /// For how many ticks this node's disk was too far behind, minus the ticks in which it was not.
+    /// A score for a slow disk: rises with each tick of a long lag behind the commit index, and falls with each other tick.
     pub(crate) behind_ticks: u64,
     /// The reason, if the leader hands over on its own decision.
     pub(crate) giving_way: Option<&'static str>,
@@ -97,16 +97,15 @@ pub(crate) struct Watch {
 /// The leader's knowledge of the members' wall clocks, besides the clock that each peer has shown (`log_time.rs`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Clocks {
-    /// The time that a quorum has reached, in milliseconds since 1970; 0 until a quorum has shown one.
+    /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
     pub(crate) reached_ms: u64,
-    /// The last heartbeat round that the timer began, and the leader's wall clock at that moment. An answer to this round is not older than
-    /// that.
+    /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Bounds the age of the responses.
     pub(crate) asked: (u64, u64),
     /// The members whose clocks were last reported as wrong.
     pub(crate) off: BTreeSet<NodeId>,
 }
 
-/// The heartbeat rounds of a leader (`lease.rs`). The promises that they brought are stored with each peer.
+/// The send times of a leader's heartbeat rounds, from which the lease is measured (`lease.rs`). The peers' promises are in `Progress`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Lease {
     /// Round numbers and the times at which the rounds were sent, by the leader's clock in microseconds. Not all rounds are noted: an
@@ -124,7 +123,7 @@ impl RoleState {
         leader
     }
 
-    /// Like [`RoleState::lead`], to change the state.
+    /// Like [`RoleState::lead`], but returns a mutable reference.
     pub(crate) fn lead_mut(&mut self) -> &mut Leader {
         let RoleState::Leader(leader) = self else { unreachable!("only a leader does this") };
         leader
@@ -136,7 +135,7 @@ impl RoleState {
         leader.peers.get_mut(&peer)
     }
 
-    /// The role's name.
+    /// The role without its state.
     pub(crate) fn name(&self) -> Role {
         match self {
             RoleState::Follower(_) => Role::Follower,
@@ -148,14 +147,15 @@ impl RoleState {
 }
 
 impl Transfer {
-    /// A transfer to this node, which has yet to begin.
+    /// A leadership transfer to the node `to` that has not begun yet.
     pub(crate) fn new(ticket: Option<u64>, to: NodeId, is_named: bool) -> Transfer {
         Transfer { ticket, to, is_named, has_begun: false, waited_ticks: 0, elapsed_ticks: 0 }
     }
 }
 
 impl Watch {
-    /// Time has passed. If the disk is behind for at least `bound` ticks, all these ticks count; a shorter delay does not count at all.
+    /// Advances the counters by `elapsed` ticks. A lag of the disk behind the commit index adds to `behind_ticks` only if it lasts at least
+    /// `bound` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, bound: u64) {
         self.led_ticks = self.led_ticks.saturating_add(elapsed);
         match &mut self.behind {
@@ -171,7 +171,7 @@ impl Watch {
         }
     }
 
-    /// The disk or the commit index has moved.
+    /// Ends or starts the measurement of the disk's lag, after the persisted index or the commit index has advanced.
     pub(crate) fn on_moved(&mut self, persisted: Index, commit: Index, bound: u64) {
         if let Some((through, ticks)) = self.behind
             && persisted >= through
@@ -188,7 +188,7 @@ impl Watch {
 }
 
 impl Lease {
-    /// Round `round` begins at this time. A round that begins shortly after another is not noted, which limits the number of notes.
+    /// Records the send time of heartbeat `round`. To bound memory, a round that closely follows the last recorded round is skipped.
     pub(crate) fn on_round(&mut self, round: u64, now_us: u64, promise_us: u64) {
         while self.rounds.front().is_some_and(|(_, sent_us)| sent_us.saturating_add(promise_us) < now_us) {
             self.rounds.pop_front();
@@ -200,11 +200,11 @@ impl Lease {
         assert!(self.rounds.len() as u64 <= ROUNDS_NOTED_MAX + 1, "the number of noted rounds is bounded");
     }
 
-    /// A time before round `round` was sent, if one is known.
+    /// A lower bound for the send time of heartbeat `round`, in microseconds, if one is known.
     pub(crate) fn sent_us(&self, round: u64) -> Option<u64> {
         self.rounds.iter().rev().find(|(noted, _)| *noted <= round).map(|(_, sent_us)| *sent_us)
     }
 }
 
-/// How many rounds are noted within the length of a promise.
+/// For how many heartbeat rounds the leader records the send time within the length of one lease promise.
 const ROUNDS_NOTED_MAX: u64 = 32;

@@ -1,10 +1,9 @@
-//! Seals: numbers that a node gives to its peers. The node can check later whether a number that a peer shows came from itself. The key
-//! stays in the data folder, so a node that runs on an older copy of the folder still recognises its seals, and a hostile peer cannot forge
-//! them.
+//! Seals: keyed hashes that a node gives to its peers. The node can check later whether a number that a peer shows came from itself. The key stays in
+//! the data folder, so a node that runs on an older copy of the folder still recognises its seals, and a hostile peer cannot forge them.
 
 use std::hash::Hasher;
 
-/// The seal of these two numbers under the key of a node. Never 0, which stands for "no seal".
+/// A keyed hash (SipHash) of `words` under a node's secret `key`. Never 0, which means "no seal".
 #[must_use]
 pub fn seal(key: u128, words: [u64; 2]) -> u64 {
     let [low, high] =

@@ -1,4 +1,4 @@
-//! The metadata of a snapshot (thesis 5.1). The last covered entry shows that log and snapshot meet. The members are listed because the
+//! The metadata of a snapshot (thesis 5.1). The last covered entry shows where the log must continue. The members are listed because the
 //! membership entry may be compacted.
 
 use std::sync::Arc;
@@ -10,25 +10,25 @@ use crate::entry::Membership;
 use crate::level::Level;
 use crate::types::{EntryId, Index, Term};
 
-/// What a snapshot covers.
+/// The metadata of a snapshot: the last entry that it covers, and the times and the membership at that entry.
 ///
 /// Invariant: it covers all committed entries up to its last one, and no others. So it is valid in every term and on every node, and any
 /// node may send it to any other.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SnapshotMeta {
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub last: EntryId,
     /// The term of the node that took the snapshot, at least the term in which the last entry was committed. A node that installs the
     /// snapshot or starts from it adopts this term. In an older term it could send a leader answers about other entries with the same
     /// indices.
     pub term: Term,
-    /// The timestamp of that entry in milliseconds. Timestamps never fall along the log, also where the log starts after a snapshot.
+    /// The timestamp of the last covered entry, in milliseconds. Entries after the snapshot must not have a lower timestamp.
     pub timestamp_ms: u64,
-    /// The uptime of that entry in milliseconds. It never falls either.
+    /// The cluster uptime in the last covered entry, in milliseconds. Entries after the snapshot must not have a lower uptime.
     pub uptime_ms: u64,
-    /// The index of the newest membership entry that it covers. Invariant: at most that of `last`.
+    /// The index of the newest membership entry that the snapshot covers. Invariant: at most that of `last`.
     pub membership_index: Index,
-    /// The members according to that entry.
+    /// The membership that is in force at the last entry that the snapshot covers.
     pub membership: Arc<Membership>,
     /// The feature level of the state, at least 1. It is not part of the state, so that a binary that cannot read the state learns this
     /// before it fetches, installs or reads anything.
@@ -39,7 +39,7 @@ pub struct SnapshotMeta {
 /// must never be mixed.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapshotName {
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub last: EntryId,
     /// The length of the whole file in bytes.
     pub bytes: u64,
@@ -50,7 +50,7 @@ pub struct SnapshotName {
 /// The cluster is at a feature level that this binary does not support.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LevelTooNew {
-    /// The level of the cluster.
+    /// The feature level of the cluster.
     pub level: Level,
     /// The highest level that this binary supports.
     pub level_max: Level,
@@ -99,7 +99,7 @@ impl SnapshotMeta {
     /// Reads the binary form. It must fill `bytes` completely.
     ///
     /// # Errors
-    /// If it does not.
+    /// If `bytes` is not exactly one valid `SnapshotMeta`.
     pub fn decode(bytes: &mut Bytes) -> Result<SnapshotMeta, DecodeError> {
         let mut from = Reader(bytes);
         let (last, term, timestamp_ms, uptime_ms) = (from.id()?, from.term()?, from.u64()?, from.u64()?);

@@ -10,13 +10,13 @@ use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 /// one, which this node has forgotten.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Greeting {
-    /// The ticks that are left.
+    /// The ticks until the wait before voting ends.
     pub(crate) left_ticks: u64,
     /// The peers that have accepted this node's connection.
     pub(crate) accepted_by: BTreeSet<NodeId>,
 }
 
-/// The promises that bind this node when it is asked for its vote (`lease.rs`).
+/// The lease promises that forbid this node to vote for a time (`lease.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Promised {
     /// The monotonic clock at the start of the turn. Invariant: never falls.
@@ -27,12 +27,12 @@ pub(crate) struct Promised {
     pub(crate) leader: Promise,
 }
 
-/// A promise of this node to a leader.
+/// A promise of this node to a leader not to vote for another node for a time.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Promise {
-    /// The term of the leader.
+    /// The term of the leader that received the promise.
     pub(crate) term: Term,
-    /// The newest heartbeat round of that leader that this node has heard.
+    /// The newest heartbeat round of the leader that this node has answered with a promise.
     pub(crate) round: u64,
     /// The end of the promise by this node's clock, in microseconds.
     pub(crate) until_us: u64,
@@ -41,50 +41,50 @@ pub(crate) struct Promise {
 /// The state of a node whose disk is full (`pause.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Pause {
-    /// The ticks until the next attempt.
+    /// The ticks until the next attempt to write to the full disk.
     pub(crate) retry_in_ticks: u64,
-    /// The length of the present interval in ticks. It doubles after each failed attempt, up to two election timeouts.
+    /// The current interval between write attempts, in ticks. It doubles after each failed attempt, up to two election timeouts.
     pub(crate) waited_ticks: u64,
-    /// The attempt that is under way.
+    /// The pending write that tests whether the disk has free space again.
     pub(crate) trying: Option<WriteNumber>,
-    /// There was no room even for term and vote. They wait for the next attempt too.
+    /// The disk had no space even for term and vote, so they also wait for the next write attempt.
     pub(crate) hard_state_waits: bool,
 }
 
 /// The state of repairs (`repair.rs`): this node's own requests, and the request of another node that it is answering.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Repair {
-    /// The peer that was asked and has not answered.
+    /// The peer that has not yet answered the current repair request.
     pub(crate) asked: Option<NodeId>,
-    /// The peers that are still to be asked in this round.
+    /// The peers that are still to be asked in this repair round.
     pub(crate) unasked: Vec<NodeId>,
-    /// Ticks since the last request, or since the end of the last round.
+    /// Ticks since the last repair request, or since the end of the last round.
     pub(crate) elapsed_ticks: u64,
-    /// The pause before the next round, in ticks.
+    /// The pause before the next repair round, in ticks.
     pub(crate) pause_ticks: u64,
     /// Whether this round has repaired anything.
     pub(crate) progressed: bool,
     /// The next request starts with the first missing entry at or after this index. So entries that no peer holds do not keep others from
     /// being requested.
     pub(crate) cursor: Index,
-    /// The nodes that were heard since the start. Needed because the membership entry may be damaged.
+    /// The nodes that have sent messages since the start. They are asked for repairs too, because the membership entry may be damaged.
     pub(crate) heard: BTreeSet<NodeId>,
     /// The peer for which entries are being read back from the log. For a donation also the last entry of the candidate's log.
     pub(crate) reading_for: Option<(NodeId, Option<EntryId>)>,
-    /// For each of these voters, the last entry that its lost state covered, according to the voter.
+    /// For each voter that has reported a lost snapshot: the last entry that the snapshot covered, according to the voter.
     pub(crate) covered: BTreeMap<NodeId, EntryId>,
 }
 
 /// The fitness of this node to lead (`fitness.rs`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Fitness {
-    /// The speed of its disk.
+    /// The measured write latency of this node's disk.
     pub(crate) disk: DiskGauge,
-    /// The rest after it gave up the leadership as unfit. While it lasts, the node does not want to lead.
+    /// The backoff after this node gave up the leadership as unfit. While it lasts, the node avoids the leadership.
     pub(crate) rest: Backoff,
     /// The pause after a transfer to a node of higher priority, successful or not. While it lasts, the node starts no other such transfer.
     pub(crate) handover: Backoff,
-    /// How many election timeouts it has let pass, so that other nodes could stand first.
+    /// How many election timeouts this node has skipped, so that fitter nodes could campaign first.
     pub(crate) passed: u64,
 }
 
@@ -97,10 +97,10 @@ pub(crate) struct DiskGauge {
     mean_sixteenths: u64,
 }
 
-/// A pause that doubles if it was too short.
+/// An exponential backoff: a pause that doubles in length if it is needed again soon after it ended.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Backoff {
-    /// The ticks that are left.
+    /// The ticks until the pause ends.
     left_ticks: u64,
     /// The length of the present or last pause in ticks.
     len_ticks: u64,
@@ -109,7 +109,7 @@ pub(crate) struct Backoff {
 }
 
 impl DiskGauge {
-    /// Time has passed; `busy` says whether a write is under way. Old measurements lose weight.
+    /// Advances the measurement by `elapsed` ticks; `busy` says whether a write is pending. An idle disk halves its mean every `timeout` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, busy: bool, timeout: u64) {
         self.since_ticks = self.since_ticks.saturating_add(elapsed);
         if !busy && self.since_ticks >= timeout {
@@ -118,7 +118,7 @@ impl DiskGauge {
         }
     }
 
-    /// The oldest write is durable.
+    /// Adds the duration of the write that just became durable to the moving mean.
     pub(crate) fn on_persisted(&mut self) {
         let sample = self.since_ticks.min(u64::from(u32::MAX)) * 16;
         // Rounded up, so that a mean of one sixteenth can still fall to zero.
@@ -146,12 +146,12 @@ impl Backoff {
         assert!(self.left_ticks > 0, "a pause that begins lasts for a while");
     }
 
-    /// Whether the pause is not over.
+    /// Whether the pause is still running.
     pub(crate) fn lasts(&self) -> bool {
         self.left_ticks > 0
     }
 
-    /// Time has passed.
+    /// Counts down the pause by `elapsed` ticks, or counts the time since its end.
     pub(crate) fn on_tick(&mut self, elapsed: u64) {
         if self.lasts() {
             self.left_ticks = self.left_ticks.saturating_sub(elapsed);

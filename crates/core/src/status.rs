@@ -16,7 +16,7 @@ pub enum Role {
     PreCandidate,
     /// Stands for election.
     Candidate,
-    /// Orders the log.
+    /// Accepts proposals and replicates the log to the other members.
     Leader,
 }
 
@@ -34,67 +34,68 @@ impl fmt::Display for Role {
 /// The status of a node, as the node itself sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// The node.
+    /// The id of the node that reports this status.
     pub node: NodeId,
-    /// Its role.
+    /// The current Raft role of the node.
     pub role: Role,
-    /// Its term.
+    /// The current term of the node.
     pub term: Term,
-    /// The node that it voted for in that term.
+    /// The candidate that the node voted for in its current term.
     pub vote: Option<NodeId>,
-    /// The leader of that term, if known.
+    /// The leader of the current term, if known.
     pub leader: Option<NodeId>,
-    /// The last entry of its log.
+    /// The last entry of the node's log.
     pub last: EntryId,
-    /// All entries up to here are committed.
+    /// All entries up to this index are committed.
     pub commit: Index,
-    /// All entries up to here are on its disk.
+    /// All entries up to this index are on the node's disk.
     pub persisted: Index,
-    /// All entries up to here have been applied.
+    /// All entries up to this index have been applied.
     pub applied: Index,
-    /// The entry before the first one in its log. All entries up to it are compacted.
+    /// The entry before the first one in the node's log. All entries up to it are compacted.
     pub base: EntryId,
-    /// The last entry that its newest snapshot covers, or [`EntryId::ZERO`].
+    /// The last entry that the node's newest snapshot covers, or [`EntryId::ZERO`].
     pub snapshot: EntryId,
-    /// Its disk is full, and it takes no entries until there is room.
+    /// The node's disk is full, and the node takes no entries until there is free space.
     pub paused: bool,
-    /// How many bytes of recent entries it holds in memory.
+    /// How many bytes of recent entries the node holds in memory.
     pub window_bytes: usize,
-    /// How fit it is to lead.
+    /// How fit the node is to lead: its priority, disk latency and health.
     pub standing: Standing,
-    /// How many entries of its log are damaged and not yet repaired. It does not stand for election until all are repaired.
+    /// How many log entries are damaged and not yet repaired. The node does not stand for election until all are repaired.
     pub damaged_len: u64,
-    /// Whether the state before the first entry of its log is lost. It applies nothing until a peer has sent a snapshot.
+    /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing until a peer has sent a snapshot.
     pub state_lost: bool,
-    /// Its data folder is an older copy: it neither votes nor counts until it has caught up. True until that is durable.
+    /// The node's data folder is an older copy, so the node neither votes nor counts in quorums. True until the node has caught up and has
+    /// persisted that fact.
     pub behind: bool,
-    /// Its view of each peer, in order of their ids. Empty unless it leads.
+    /// The leader's view of each peer, ordered by id. Empty unless this node leads.
     pub peers: Vec<PeerStatus>,
-    /// For how many microseconds more it answers reads by its lease, as of its last turn; `None` without a lease.
+    /// The remaining time of the leader's read lease in microseconds, as of its last turn; `None` without a lease.
     pub lease_left_us: Option<u64>,
 }
 
 /// A leader's view of a peer.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
-    /// The peer.
+    /// The id of the peer.
     pub node: NodeId,
-    /// Whether it counts in quorums.
+    /// Whether the peer counts in quorums.
     pub voter: bool,
-    /// All entries up to here are on the peer's disk and equal to the leader's log.
+    /// All entries up to this index are on the peer's disk and equal to the leader's log.
     pub matched: Index,
     /// The next entry to send.
     pub next: Index,
-    /// How entries are sent to it.
+    /// How entries are sent to the peer.
     pub state: PeerState,
     /// How many append messages are unanswered.
     pub inflight: usize,
-    /// Whether it answered within the election timeout.
+    /// Whether the peer answered within the election timeout.
     pub recently_active: bool,
-    /// By how many milliseconds its wall clock was ahead of the leader's when it last answered; `None` if it has shown no clock. Too low by
-    /// up to the time that the answer took.
+    /// By how many milliseconds the peer's wall clock was ahead of the leader's when it last answered; `None` if it has shown no clock. Too
+    /// low by up to the time that the answer took.
     pub clock_skew_ms: Option<i64>,
-    /// The feature level that its binary supports, as it last reported; 0 if it has not.
+    /// The feature level that the peer's binary supports; 0 if the peer has not reported it.
     pub features: Level,
 }
 
@@ -105,7 +106,7 @@ pub enum PeerState {
     Probe,
     /// A stream of messages, bounded by the in-flight window.
     Replicate,
-    /// It needs compacted entries, and was offered the snapshot.
+    /// The peer needs compacted entries, and was offered the snapshot.
     Snapshot,
 }
 

@@ -11,12 +11,12 @@ use crate::types::{EntryId, Index};
 pub struct Stored {
     /// Term and vote.
     pub hard_state: HardState,
-    /// The newest snapshot, if there is one. The node starts from its state. Log and snapshot meet: the last entry that the snapshot covers
-    /// is not before `base` and not after `last`.
+    /// The newest snapshot, if there is one. The node starts from its state. There is no gap between snapshot and log: the last entry that
+    /// the snapshot covers is not before `base` and not after `last`.
     pub snapshot: Option<SnapshotMeta>,
-    /// The state before the first entry of the log is lost: no readable snapshot meets the log, and the log does not start at index 1. This
-    /// is the last entry that a lost snapshot is known to have covered, at least `base`; all entries up to it are committed. A snapshot
-    /// from a peer restores the state if it covers `base`. Invariant: `snapshot` is then `None`, and `base` is not [`EntryId::ZERO`].
+    /// Set if the log is compacted, and no readable snapshot covers the compacted entries. The value is the last entry that a lost snapshot
+    /// is known to have covered, at least `base`; all entries up to it are committed. A snapshot from a peer restores the state if it
+    /// covers `base`. Invariant: `snapshot` is then `None`, and `base` is not [`EntryId::ZERO`].
     pub snapshot_lost: Option<EntryId>,
     /// The entry before the first one in the log: [`EntryId::ZERO`] until the log is first compacted.
     pub base: EntryId,
@@ -27,9 +27,8 @@ pub struct Stored {
     /// those of the whole log. Damaged membership entries are missing.
     pub memberships: Vec<(Index, Arc<Membership>)>,
     /// The entries whose ids are known and whose bytes are lost, ascending. They count in `last` and in `term_starts` like all others,
-    /// because the node's acknowledgements of them still bind it. They are never in `tail` and never read back until they have been
-    /// repaired ([`crate::ready::Write::repaired`]). Invariant: all of them come after `base`, and after the entries that the snapshot
-    /// covers.
+    /// because the node may have acknowledged them. They are never in `tail` and never read back until they have been repaired
+    /// ([`crate::ready::Write::repaired`]). Invariant: all of them come after `base`, and after the entries that the snapshot covers.
     pub damaged: Vec<EntryId>,
     /// The newest consecutive entries that fit into `Config::window_bytes_max`, and at least the last one. All of them come after the last
     /// damaged entry. Invariant: ends with `last`; empty if `last` is damaged.

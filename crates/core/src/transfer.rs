@@ -38,8 +38,8 @@ impl Raft {
         self.urge_successor();
     }
 
-    /// The successor (this node if it is `to`), or why there is none. A node that can take over now comes first. Among these the node with the longest log needs the
-    /// least time, and then the node that was heard last is the least likely to be down.
+    /// Checks the requested successor `to`, which may be this node, or chooses one. The choice prefers voters that can take over now, then
+    /// the longest log, then the most recent response.
     pub(crate) fn transfer_target(&self, to: Option<NodeId>) -> Result<NodeId, ClusterRefusal> {
         let RoleState::Leader(leader) = &self.role else {
             return Err(ClusterRefusal::NotLeader { leader: self.leader() });
@@ -71,8 +71,8 @@ impl Raft {
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)
     }
 
-    /// Whether this node can win an election now, as far as the heartbeat responses of all voters tell. A voter that has not answered a
-    /// heartbeat of this leader yet is expected to be able to vote: if it is not, it says so when it is asked to take over.
+    /// Whether `node` can win an election now, according to the voters' heartbeat responses. A voter that has not answered a heartbeat yet
+    /// is assumed to be able to vote. If `node` cannot vote, it reports that when it is asked to take over.
     pub(crate) fn can_take_over(&self, node: NodeId) -> bool {
         let leader = self.role.lead();
         if planted::is(Bug::SuccessorMayNotVote) {
@@ -91,8 +91,8 @@ impl Raft {
         !full && may_vote(node) && quorum::has_quorum(&self.membership(), may_vote)
     }
 
-    /// The next step of a transfer, if one is under way. It begins once a successor can take over, and stops again if the successor says that
-    /// it cannot.
+    /// Advances the leadership transfer, if there is one. The transfer begins once a successor can take over, and stops again if the
+    /// successor says that it cannot.
     ///
     /// The leader tells the successor to stand for election once its log is as long as the leader's: with a shorter log it would lose, and the
     /// cluster would have no leader. The leader repeats the message with each heartbeat, because a message may be lost. A second one has no
@@ -127,17 +127,17 @@ impl Raft {
         }
     }
 
-    /// The successor, while this leader takes no proposals because it hands over.
+    /// The target of the leadership transfer that has begun, if any. During the transfer the leader takes no proposals.
     pub fn successor(&self) -> Option<NodeId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         leader.transfer.filter(|transfer| transfer.has_begun).map(|transfer| transfer.to)
     }
 
-    /// Time has passed for a transfer. The leader gives it up when the successor has not taken over within an election timeout, or when no
-    /// node could take over within two.
+    /// Advances the timers of a transfer. The leader aborts the transfer when the successor has not taken over within an election timeout,
+    /// or when no node could take over within two.
     pub(crate) fn on_transfer_tick(&mut self, elapsed: u64) {
         let timeout = self.config.election_timeout_ticks;
-        // A leader whose disk is full can serve no client while it waits.
+        // A leader whose disk is full takes no proposals, so it does not wait for a successor to become ready.
         let patience = if self.is_paused() { 0 } else { timeout.saturating_mul(SUCCESSOR_TIMEOUTS_MAX) };
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };

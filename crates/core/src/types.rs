@@ -5,10 +5,10 @@ use std::hash::{Hash, Hasher};
 
 use crate::planted::{self, Bug};
 
-/// The highest term, index or round that a log or a message may name. Nothing real comes near it, and sums below it never wrap.
+/// The highest term, index or round allowed in a log or a message. Real values are far lower, and adding two values cannot overflow.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
-/// The highest node id. Ids are given in order, so a large one would leave no room for later nodes.
+/// The highest valid node id. Ids only rise, so no node can be added after this id is used.
 pub const NODE_ID_MAX: u64 = 1 << 53;
 
 /// A node of the cluster. The cluster gives each id once and never reuses it. Zero is not an id.
@@ -54,7 +54,7 @@ impl Term {
     }
 }
 
-/// A place in the log. Index 0 stands before the first entry.
+/// The position of an entry in the log. The first entry has index 1; index 0 means "before the first entry".
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Index(pub u64);
 
@@ -77,7 +77,7 @@ impl Index {
         Index(self.0.checked_sub(1).expect("nothing stands before index 0"))
     }
 
-    /// The index `count` places further on.
+    /// This index plus `count`.
     ///
     /// # Panics
     /// If the result does not fit.
@@ -94,12 +94,12 @@ impl Index {
 pub struct EntryId {
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its place in the log.
+    /// The position of the entry in the log.
     pub index: Index,
 }
 
 impl EntryId {
-    /// The place before the first entry.
+    /// The id `0:0`, which marks the position before the first entry.
     pub const ZERO: EntryId = EntryId { term: Term(0), index: Index(0) };
 
     /// The id of `term` and `index`.
@@ -117,10 +117,10 @@ pub struct ClusterId(pub [u8; 16]);
 pub struct GroupId(pub u32);
 
 /// One start of a node, as its peers remember it. Each start has a higher number than the start before. A node that shows a lower number
-/// than before, or the same number with another value, runs on an older copy of its data folder, or beside another process on a copy.
+/// than before, or the same number with another value, runs on an older copy of its data folder, or runs twice from copies of the folder.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StartId {
-    /// Counts the starts of a data folder that a peer has seen.
+    /// The start counter of the data folder. Only starts that a peer has seen are counted.
     pub number: u64,
     /// The upper half is random. The lower half is a [`seal`](crate::seal::seal) of the upper half and the number, by which the node
     /// recognises its own starts.
@@ -128,14 +128,13 @@ pub struct StartId {
 }
 
 impl StartId {
-    /// The start with this number of the node whose data folder has this key. `random` distinguishes it from another start with the same
-    /// number.
+    /// Creates the id of start `number`, authenticated with the secret `key` of the data folder. `random` distinguishes starts with equal numbers.
     pub fn new(key: u128, number: u64, random: u64) -> StartId {
         let random = random >> 32;
         StartId { number, value: random << 32 | crate::seal::seal(key, [number, random]) >> 32 }
     }
 
-    /// Whether this is a start of the node whose data folder has this key. A peer cannot forge one.
+    /// Whether this start id was created with the secret `key` of a node's data folder. A peer cannot forge such an id.
     pub fn is_of(self, key: u128) -> bool {
         self == StartId::new(key, self.number, self.value)
     }
@@ -151,8 +150,8 @@ impl StartId {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct WriteNumber(pub u64);
 
-/// Write numbers are only compared with each other, so two nodes that differ only in them behave in the same way. The state explorer of the
-/// simulator recognises a state by its hash.
+/// Hashes nothing on purpose. The simulator's state explorer identifies states by their hash, and states that differ only in write numbers
+/// behave in the same way.
 impl Hash for WriteNumber {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }

@@ -8,8 +8,8 @@
 //!   leader may have better paths. A single follower without progress is no reason while a quorum commits.
 //! - *Another voter has a higher priority*, is healthy and up to date.
 //!
-//! A leader that gave up as unfit rests, so that it does not take the leadership back at once ([`crate::fitness`]). A short burst must not
-//! depose a healthy leader, so each reason must last for several election timeouts.
+//! A leader that gave up as unfit backs off, so that it does not take the leadership back at once ([`crate::fitness`]). A short burst must
+//! not depose a healthy leader, so each reason must last for several election timeouts.
 
 use crate::config::PRIORITY_MAX;
 use crate::message::Standing;
@@ -21,14 +21,14 @@ use crate::role::Transfer;
 use crate::types::NodeId;
 
 impl Raft {
-    /// The disk of this leader or its commit index has moved.
+    /// Updates the measurement of how long the leader's disk lags behind the commit index.
     pub(crate) fn watch_disk(&mut self) {
         let (persisted, commit, bound) = (self.log.persisted(), self.commit, self.config.slow_disk_ticks());
         self.role.lead_mut().watch.on_moved(persisted, commit, bound);
     }
 
-    /// Time has passed. `disk_stands` says that this node's disk has not answered for too long, and that the other nodes have a quorum
-    /// without it. Starts a transfer if another node would lead better, or steps down at once if the leader must not wait for that.
+    /// Checks at each tick whether another node would lead better, and then starts a transfer or steps down. `disk_stands` means that this
+    /// node's disk hangs, and that the other nodes have a quorum without this node.
     pub(crate) fn on_watch_tick(&mut self, elapsed: u64, disk_stands: bool) {
         let timeout = self.config.election_timeout_ticks;
         let (last, commit) = (self.log.last.index, self.commit);
@@ -64,8 +64,8 @@ impl Raft {
     /// Whether nothing has been committed for a long time only because entries get lost on the way: a quorum would hold them if it received
     /// them. It counts the followers that answer heartbeats, can write, and have not acknowledged any new entry for a long time.
     ///
-    /// A follower that returns after an absence looks like this for a moment. So the time without a commit decides: a leader that commits
-    /// stays, even if one follower receives no entries.
+    /// A follower that returns after an absence also seems to receive no entries for a moment. So the time without a commit decides: a
+    /// leader that commits stays, even if one follower receives no entries.
     fn loses_entries(&self) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let lost_ticks = timeout.saturating_mul(LOST_TIMEOUTS);
@@ -91,11 +91,11 @@ impl Raft {
         self.fittest(|_, standing| 2 * u64::from(standing.disk_ticks) <= own_ticks && standing.priority > 0)
     }
 
-    /// A voter of higher priority, if the cluster is at rest.
+    /// A healthy voter of higher priority to hand over to, if the leadership and the membership are stable.
     fn node_of_higher_priority(&self) -> Option<NodeId> {
         let leader = self.role.lead();
         let own = self.config.priority;
-        // A leader of priority 0 hands over as soon as it can, all others only when the cluster is at rest.
+        // A leader of priority 0 hands over as soon as it can, any other leader only after `STABLE_TIMEOUTS` election timeouts.
         let stable_ticks = self.config.election_timeout_ticks.saturating_mul(STABLE_TIMEOUTS);
         let is_stable = own == 0 || leader.watch.led_ticks >= stable_ticks;
         let membership = self.newest_membership();
@@ -111,8 +111,8 @@ impl Raft {
         })
     }
 
-    /// The best successor among the other voters that satisfy `suits`: it was heard lately, holds all committed entries, does not rest, and can
-    /// take over now.
+    /// The best successor among the other voters that satisfy `suits`: it was heard lately, holds all committed entries, is not in a
+    /// backoff, and can take over now.
     fn fittest(&self, suits: impl Fn(&Progress, Standing) -> bool) -> Option<NodeId> {
         let leader = self.role.lead();
         if self.commit < leader.term_first {
@@ -135,7 +135,7 @@ impl Raft {
         fit.max_by_key(rank).map(|(node, _, _)| *node)
     }
 
-    /// Starts a transfer to this node on the leader's own decision.
+    /// Starts a leadership transfer to the node `to`, on the leader's own decision.
     pub(crate) fn give_way(&mut self, to: NodeId, reason: &'static str) {
         let leader = self.role.lead_mut();
         leader.watch.giving_way = Some(reason);
@@ -145,7 +145,7 @@ impl Raft {
     }
 }
 
-/// The leader's disk may be behind the others for this many election timeouts in total.
+/// The leader hands over to a node with a faster disk once its own disk has lagged for this many election timeouts in total.
 const BEHIND_TIMEOUTS: u64 = 2;
 /// The leader steps down if nothing was committed for this many election timeouts although followers answer heartbeats.
 const LOST_TIMEOUTS: u64 = 4;

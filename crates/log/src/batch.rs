@@ -44,8 +44,8 @@ pub(crate) struct Footer {
     pub(crate) head: BatchHead,
     /// The offset of the start record in the segment.
     pub(crate) start: u64,
-    /// The number of sectors before the footer that were written as zeros. If more of them are zero after a crash,
-    /// the crash lost sectors; otherwise a wrong sector is damage.
+    /// The number of sectors before the footer that were written as zeros. If recovery finds more zero sectors, a crash
+    /// may have lost writes. If it does not, an invalid record is damage.
     pub(crate) zero_sectors: u32,
     /// Term and vote at the end of the batch.
     pub(crate) hard_state: HardState,
@@ -100,8 +100,8 @@ impl Footer {
     }
 }
 
-/// Encodes batches into one buffer that is reused. A turn needs more than one batch only if its entries have more
-/// runs of terms than fit into the sector of one footer.
+/// Encodes batches into one buffer that is reused. A turn needs more than one batch only if its entries have more terms
+/// than one footer can list.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     group: GroupId,
@@ -139,8 +139,8 @@ impl Encoder {
         }
     }
 
-    /// Begins the first batch of a turn: number `number`, at `offset` of the segment with this seed. `hard_state`
-    /// holds term and vote before the batch.
+    /// Begins the first batch of a turn, at `offset` in a segment. `seed` is the checksum seed of the segment, `number`
+    /// the number of the batch, and `hard_state` holds term and vote before the batch.
     pub(crate) fn begin(
         &mut self,
         seed: Seed,
@@ -192,7 +192,7 @@ impl Encoder {
         self.put_entry(kind, entry);
     }
 
-    /// Adds a new copy of a damaged entry. The log does not grow by it, so the footer does not name it.
+    /// Adds a new copy of a damaged entry. The copy does not extend the log, so the footer does not list it.
     pub(crate) fn repaired(&mut self, entry: &Entry) {
         let kind = match &entry.payload {
             Payload::Noop => RecordKind::RepairedNoop,
@@ -315,7 +315,7 @@ pub(crate) fn zero_sectors(bytes: &[u8]) -> u32 {
 
 /// Length of the fields that start record and footer share, in bytes.
 pub(crate) const BATCH_HEAD_LEN: usize = 32;
-/// The number of runs of entry ids that fit into the sector of a footer.
+/// How many runs (ranges of consecutive entries of one term) fit into the sector of a footer.
 pub(crate) const RUNS_MAX: usize = (SECTOR - HEAD_LEN - BATCH_HEAD_LEN - 16 - HARD_STATE_LEN) / 24;
 /// Length of term and vote in bytes.
 pub(crate) const HARD_STATE_LEN: usize = 16;

@@ -1,4 +1,4 @@
-//! The file CLOSED: where the log ended when its node was stopped in order. The file exists only while the node is
+//! The file CLOSED: where the log ended at a clean shutdown of its node. The file exists only while the node is
 //! stopped. So the next start notices if the disk lost data meanwhile, even at the end of the log.
 //!
 //! Two copies are kept in two folders. If both are lost, the log is opened as after a crash.
@@ -31,8 +31,7 @@ pub(crate) struct Closing {
 }
 
 impl Closing {
-    /// Writes both copies of the file durably. The state that they describe is durable already. They also list the
-    /// known peers.
+    /// Writes both copies of the file CLOSED durably, including the list of known peers. The log must be synced before.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         let mut body = self.cluster.0.to_vec();
         body.put_u32_le(self.group.0);
@@ -56,7 +55,7 @@ impl Closing {
         Ok(())
     }
 
-    /// Reads both copies, or the remaining one with a note about the other.
+    /// Reads both copies of the file CLOSED. If one is missing or damaged, returns the other with a note about the damage.
     ///
     /// # Errors
     /// If the two copies contradict each other, or if the file PEERS lacks a peer that was known when the node was
@@ -105,7 +104,7 @@ impl Closing {
         Ok(Some((closing, flaw)))
     }
 
-    /// D19: the log must be the one that was there when the node was stopped.
+    /// Checks that the log `found` at the start is the log that the node had at its shutdown (case D19).
     pub(crate) fn check(&self, found: &Closing) -> Result<(), LogError> {
         if self == found {
             return Ok(());
@@ -131,7 +130,7 @@ impl Closing {
     }
 }
 
-/// Removes both copies durably, before the first change of the log that they describe.
+/// Removes both copies of the file CLOSED durably. Called before the first change of the log.
 pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     for (name, folder) in NAMES.into_iter().zip(["", SEGMENT_DIR]) {
         let failed = |error| LogError::io("cannot remove", name, error);
@@ -144,7 +143,7 @@ pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     Ok(())
 }
 
-/// The copy in the data folder; the other one is in the folder of the segments.
+/// The first copy of the file, in the data folder. The second copy is in the folder of the segments.
 pub(crate) const CLOSED_FILE: &str = "CLOSED";
 const NAMES: [&str; 2] = [CLOSED_FILE, "wal/CLOSED"];
 const CLOSED_MAGIC: [u8; 8] = *b"QRTEEND\n";

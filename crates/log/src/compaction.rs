@@ -81,11 +81,11 @@ impl<D: Disk> Log<D> {
         Ok(self.index.base())
     }
 
-    /// The position of the last segment with which the log may begin, and the entry before that segment.
+    /// The newest segment that may become the first one after compaction: its position in `marks`, and the entry before it.
     ///
     /// A segment may hold entries that were truncated later, and even entries that were appended again after that. So
-    /// the log may begin with a segment only if the entry before the segment is part of the log today, and if the
-    /// segment and all later ones hold no entry at or below that one.
+    /// the log may begin with a segment only if the entry before the segment is still in the log, and if the segment
+    /// and all later ones hold no entry at or below the index of that entry.
     fn first_to_keep(&self, through: Index) -> Option<(usize, EntryId)> {
         let mut lowest = None;
         for (place, mark) in self.marks.iter().enumerate().skip(1).rev() {

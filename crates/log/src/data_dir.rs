@@ -18,7 +18,7 @@ impl<D: Disk> DataDir<D> {
     /// Locks the folder and creates the folders of the segments and of the snapshots.
     ///
     /// # Errors
-    /// [`LogError::InUse`] if another process uses it; [`LogError::NotWritable`].
+    /// [`LogError::InUse`] if another process uses the folder; [`LogError::NotWritable`].
     pub fn open(disk: D) -> Result<DataDir<D>, LogError> {
         let lock = disk.lock(LOCK_FILE).map_err(|source| {
             if source.kind() == io::ErrorKind::WouldBlock {

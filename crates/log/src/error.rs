@@ -69,9 +69,9 @@ pub enum LogError {
     /// A newer binary wrote the state in a snapshot, in a format that this binary cannot read.
     #[error("{file}: {what}; nothing is wrong with the disk")]
     StateTooNew {
-        /// The snapshot.
+        /// The file name of the snapshot.
         file: String,
-        /// The message of the state machine.
+        /// The error message of the state machine.
         what: String,
     },
     /// Another process uses the data folder.
@@ -87,7 +87,7 @@ pub enum LogError {
         "the data folder cannot be written: {source}: check its owner, its mode and that it is not mounted read-only"
     )]
     NotWritable {
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The folder or a file in it belongs to another cluster.
@@ -121,31 +121,31 @@ pub enum LogError {
         /// The expected node.
         wanted: NodeId,
     },
-    /// A peer shows another incarnation than the one that this node knows.
+    /// The incarnation of a peer differs from the recorded one: the peer runs on a different data folder.
     #[error(
         "node {node} shows another store (incarnation {shown:032x}) than before ({known:032x}): \
              a node whose disk is gone must not vote under its old id: add it under a new one"
     )]
     OtherIncarnation {
-        /// The peer.
+        /// The peer whose incarnation has changed.
         node: NodeId,
-        /// The known incarnation.
+        /// The incarnation that this node has recorded for the peer.
         known: u128,
-        /// The incarnation that the peer shows.
+        /// The incarnation that the peer sent in its handshake.
         shown: u128,
     },
-    /// A peer shows an older start than the newest one that this node knows.
+    /// A peer reports an older start than this node has recorded for it: a copy of the peer's data folder is in use.
     #[error(
         "node {node} shows start {} of its data folder, but start {} is known: the node runs on an older copy of the folder, or another \
              process runs on a copy",
         shown.number, known.number
     )]
     OlderStart {
-        /// The peer.
+        /// The peer that reported the older start.
         node: NodeId,
-        /// The newest known start.
+        /// The newest start that this node has recorded for the peer.
         known: StartId,
-        /// The start that the peer shows.
+        /// The start that the peer sent in its handshake.
         shown: StartId,
     },
     /// The file PEERS is full.
@@ -176,7 +176,7 @@ impl LogError {
         LogError::Io { action, file: file.to_owned(), source }
     }
 
-    /// The same for a file that grows: a full disk gives [`LogError::Full`].
+    /// The error for a failed `action` that needs disk space: [`LogError::Full`] if the disk is full, else `LogError::Io`.
     pub(crate) fn of_growing(action: &'static str, file: &str, source: io::Error) -> LogError {
         if [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&source.kind()) {
             return LogError::Full { file: file.to_owned(), bytes: 0 };
@@ -184,7 +184,7 @@ impl LogError {
         LogError::io(action, file, source)
     }
 
-    /// An [`LogError::Corrupt`].
+    /// A [`LogError::Corrupt`] for damage at `offset` in `file`.
     pub(crate) fn corrupt(file: &str, offset: u64, what: impl Into<String>) -> LogError {
         LogError::Corrupt { file: file.to_owned(), offset, what: what.into() }
     }

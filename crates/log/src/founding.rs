@@ -1,11 +1,11 @@
-//! Creates the log of a new cluster, from the log of a cluster that has lost its quorum for good, or from a backup.
+//! Creates the log of a new cluster, from the log of a cluster that has lost its quorum permanently, or from a backup.
 //!
 //! All checksums include the id of the cluster. So the snapshot and the entries are read, checked and written again,
 //! as if they came from a peer, into an empty folder. The source folder does not change. The file NODE is written
 //! last: if a crash comes earlier, no node starts on the new folder.
 //!
-//! Each membership in the copy is replaced by that of the founding entry. Nodes that join check that each membership
-//! follows from the one before it by a change, and no change leads from the old members to the new ones.
+//! The new log ends with the founding entry, which holds the new members. Each copied membership is replaced by these members, because
+//! a joining node checks that each membership is a valid change of the previous one, and no such change leads from old to new.
 
 use std::io;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ pub struct Founding {
     pub piece_bytes: usize,
 }
 
-/// Copies the whole log `source`, which was opened with `stored`, to an empty folder, and appends the founding entry,
-/// durably.
+/// Copies the whole log `source` to an empty folder, and appends the entry with the new members, durably. `stored` is
+/// the state that was returned when `source` was opened.
 ///
 /// # Errors
 /// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if a part of the source is damaged that was not
@@ -84,7 +84,7 @@ pub fn found<S: Disk + Clone, T: Disk + Clone>(
     new.finish()
 }
 
-/// Writes a log to an empty folder that begins with the state in `backup`, and appends the founding entry, durably.
+/// Creates a log from the state in `backup`, in an empty folder, and appends the entry with the new members, durably.
 /// The whole backup is checked.
 ///
 /// # Errors
@@ -154,7 +154,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         meta: &SnapshotMeta,
     ) -> Result<(), LogError> {
         let hard_state = self.founding.hard_state;
-        // The new cluster ignores a term of the old one above that of the founding entry.
+        // The term in the copied snapshot must not exceed the term in which the new cluster begins.
         let term = meta.term.min(hard_state.term);
         let meta = &SnapshotMeta { term, membership: Arc::clone(self.members()), ..meta.clone() };
         let options = self.founding.snapshot_options();
@@ -169,7 +169,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         self.write(Content { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
     }
 
-    /// Appends the founding entry. The folder gets its owner last.
+    /// Appends the entry with the new members. Writes the file NODE last, so that no node starts on an incomplete folder.
     fn finish(mut self) -> Result<(), LogError> {
         let Founding { owner, incarnation, hard_state, entry, .. } = self.founding;
         let last = self.log.last();

@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::small_file;
 
-/// The content of the file.
+/// The content of the file GIVEN-UP: the new cluster that replaces the cluster of this data folder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GivenUp {
     /// The new cluster.
@@ -20,7 +20,7 @@ pub struct GivenUp {
 }
 
 impl GivenUp {
-    /// Reads the file; `None` if the folder was not given up.
+    /// Reads the file GIVEN-UP; `None` if there is no such file.
     ///
     /// # Errors
     /// If the file is damaged or cannot be read.

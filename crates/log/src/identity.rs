@@ -21,9 +21,9 @@ use crate::small_file;
 /// The expected owner of a data folder.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Wanted {
-    /// The cluster.
+    /// The cluster to which the data folder must belong.
     pub cluster: ClusterId,
-    /// The node.
+    /// The node to which the data folder must belong.
     pub node: NodeId,
 }
 
@@ -41,9 +41,9 @@ pub struct Identity<D: Disk> {
 struct Met {
     /// The current start of this node.
     start: StartId,
-    /// Whether a peer may have seen the current start. Only then the next start takes a new number. Otherwise a node
-    /// that restarts often without reaching any peer could exceed the number that its peers know, and they would not
-    /// notice an older copy.
+    /// Whether a peer may have seen the current start. The next start gets a higher number only if this is set.
+    /// Otherwise a node on an older copy of its folder could restart until its number exceeds the number that its peers
+    /// know, and they would not notice the copy.
     shown: bool,
     /// The incarnation and the newest start of each known peer.
     peers: BTreeMap<NodeId, (u128, StartId)>,
@@ -135,8 +135,8 @@ impl<D: Disk + Clone> Identity<D> {
         self.met.peers.get(&node).map(|(incarnation, _)| *incarnation)
     }
 
-    /// Records durably the incarnation and the newest start of a peer, and that the peer has seen the start of this
-    /// node, because both sides of a handshake call this. Writes the file only if something is new.
+    /// Durably records the incarnation and the newest start of a peer. Also records that the peer has seen the start of
+    /// this node, because a handshake exchanges both starts. Writes the file PEERS only if something is new.
     ///
     /// # Errors
     /// [`LogError::OtherIncarnation`] if the peer is known with another incarnation, and [`LogError::OlderStart`] if
@@ -170,7 +170,7 @@ impl<D: Disk + Clone> Identity<D> {
 }
 
 impl Met {
-    /// The body of the file.
+    /// Encodes the body of the file PEERS.
     fn body(&self, wanted: Wanted) -> Vec<u8> {
         let mut body = owner(wanted);
         body.put_u64_le(self.start.number);
@@ -220,8 +220,8 @@ pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Wanted>, LogError> {
     Ok(Some(Wanted { cluster, node }))
 }
 
-/// The file NODE is durable before the log is created and before any peer is known. So a log or peers without NODE
-/// mean that the identity is lost. With a new identity the peers would refuse this node.
+/// Refuses a folder that has a log or known peers but no file NODE. NODE is written before both, so the identity was
+/// lost. The peers would refuse this node if it created a new identity.
 fn refuse_without_node<D: Disk>(disk: &D) -> Result<(), LogError> {
     let names = disk.list("").map_err(|error| LogError::io("cannot list", "the data directory", error))?;
     let segments = disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
@@ -241,7 +241,7 @@ pub(crate) fn has_met_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
     Ok(peers_body(disk)?.is_some_and(|peers| !peers.is_empty()))
 }
 
-/// The peers in the file PEERS, still encoded, whatever the owner; `None` if there is no such file.
+/// The encoded peers in the file PEERS; `None` if there is no such file. Does not check the owner of the file.
 pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError> {
     let Some(mut body) = small_file::read(disk, PEERS_FILE, PEERS_MAGIC)? else { return Ok(None) };
     if body.len() < MET_HEAD_LEN {
@@ -250,8 +250,8 @@ pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError>
     Ok(Some(body.split_off(MET_HEAD_LEN)))
 }
 
-/// Refuses a file PEERS that lacks one of these peers, or that has another incarnation or an older start for it: then
-/// the file is an older copy.
+/// Fails if the file PEERS is an older copy: if it lacks a peer of `known`, or has a different incarnation or an older
+/// start for that peer.
 pub(crate) fn refuse_fewer_peers<D: Disk>(disk: &D, known: &[u8]) -> Result<(), LogError> {
     let found = peers_body(disk)?.unwrap_or_default();
     let store = |peer: &[u8]| peer.get(..STORE_LEN).map(<[u8]>::to_vec);
@@ -268,7 +268,7 @@ pub(crate) fn refuse_fewer_peers<D: Disk>(disk: &D, known: &[u8]) -> Result<(), 
     Ok(())
 }
 
-/// The beginning of both files.
+/// Encodes cluster id and node id, with which the bodies of the files NODE and PEERS begin.
 fn owner(wanted: Wanted) -> Vec<u8> {
     let mut body = wanted.cluster.0.to_vec();
     body.put_u64_le(wanted.node.get());
@@ -334,7 +334,7 @@ const NODE_MAGIC: [u8; 8] = *b"QRTENOD\n";
 pub(crate) const PEERS_FILE: &str = "PEERS";
 const PEERS_MAGIC: [u8; 8] = *b"QRTEPEE\n";
 const OWNER_LEN: usize = 24;
-/// The length of the owner, the current start, and the flag `shown`.
+/// The bytes before the first peer in the file PEERS: cluster id, node id, the current start, and the flag `shown`.
 const MET_HEAD_LEN: usize = OWNER_LEN + 16 + 1;
 /// The length of a peer's id and incarnation.
 const STORE_LEN: usize = 24;

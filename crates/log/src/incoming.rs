@@ -24,7 +24,7 @@ pub struct Incoming<D: Disk> {
 }
 
 impl<D: Disk + Clone> Incoming<D> {
-    /// Begins with the header, which is the first piece. Pieces of the same snapshot from an earlier attempt are
+    /// Begins to receive a snapshot; `first` is its header. Pieces of the same snapshot from an earlier attempt are
     /// kept. Pieces of any other snapshot are removed, so that two snapshots are never mixed.
     ///
     /// # Errors
@@ -125,8 +125,8 @@ impl<D: Disk + Clone> Incoming<D> {
     }
 }
 
-/// Renames the complete snapshot, which covers `meta`, to its final name, durably. From then on the install must be
-/// completed: a start that finds the snapshot without its log completes it.
+/// Durably renames the completely received snapshot to its final name. From then on the install must be completed:
+/// after a crash, the next start completes it.
 pub(crate) fn adopt<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
     let failed = |error| LogError::io("cannot install", INCOMING_FILE, error);
     let name = file_name(meta.last, Origin::Received);

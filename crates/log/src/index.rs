@@ -1,4 +1,4 @@
-//! The positions of the entries, in memory: one extent for about 16 KiB of a file, and the first entry of each term.
+//! The in-memory index of the log: the file position of an entry about every 16 KiB, and the first entry of each term.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,17 @@ use crate::segment::Position;
 /// The index of the log. It grows by 40 bytes for each 16 KiB of log and for each truncation: 2.5 MiB for a GiB.
 #[derive(Clone, Debug)]
 pub(crate) struct LogIndex {
-    /// Invariant: consecutive from `base.index + 1` to `last.index`, none empty.
+    /// Ranges of entries with their file positions. Invariant: consecutive from `base.index + 1` to `last.index`, none empty.
     extents: Vec<Extent>,
-    /// Invariant: terms and indices rise strictly.
+    /// The first entry of each term. Invariant: terms and indices rise strictly.
     term_starts: Vec<EntryId>,
     base: EntryId,
     last: EntryId,
-    /// Whether the record of the next entry does not follow the last extent directly, because entries were truncated
-    /// in between or bytes are damaged.
+    /// Whether the next entry must begin a new `Extent`, because truncated entries or damaged bytes lie between the
+    /// last entry's record and its record.
     broken: bool,
-    /// The entries whose ids are known and whose bytes are lost. Invariant: above `base`, at most `last`, each with
-    /// an extent of its own, whose position is not used.
+    /// The entries whose ids are known and whose bytes are lost. Invariant: each is above `base` and at most `last`,
+    /// and has its own `Extent`, whose file position is unused.
     damaged: BTreeSet<Index>,
 }
 
@@ -46,7 +46,7 @@ impl LogIndex {
         }
     }
 
-    /// The last entry, or the base if there is none.
+    /// The last entry of the log; if the log is empty, the entry before its beginning (`base`).
     pub(crate) fn last(&self) -> EntryId {
         self.last
     }
@@ -61,8 +61,8 @@ impl LogIndex {
         &self.term_starts
     }
 
-    /// Why this entry may not come next; `None` if it may. It would leave a gap, or its term is lower than that of
-    /// the entry before.
+    /// The reason why the entry `id` cannot be appended: its index is compacted, it would leave a gap, or its term is
+    /// lower than that of the previous entry. `None` if it can be appended.
     pub(crate) fn refuses(&self, id: EntryId) -> Option<&'static str> {
         if id.index <= self.base.index {
             return Some("an entry at or below the base of the log");
@@ -111,13 +111,13 @@ impl LogIndex {
         self.damaged.insert(id.index);
     }
 
-    /// The bytes between the last entry's record and the next one are damaged.
+    /// Records that damaged bytes follow the last entry's record, so that reads do not continue through them.
     pub(crate) fn interrupt(&mut self) {
         self.broken = true;
     }
 
-    /// A copy of an entry is at `place`. If the entry was damaged, it is read there from now on. Returns false if the
-    /// log holds no such entry.
+    /// Records that a new copy of the entry `id` is at `place`. If the entry was damaged, reads use the copy from now
+    /// on. Returns false if the log holds no such entry.
     pub(crate) fn repair(&mut self, id: EntryId, place: Position) -> bool {
         let stands =
             id.index > self.base.index && id.index <= self.last.index && self.term_at(id.index) == id.term;
@@ -204,5 +204,5 @@ impl LogIndex {
     }
 }
 
-/// The largest extent in bytes: to find an entry, at most this many bytes are read in vain.
+/// After this many bytes the index records a new file position. So a read skips at most this many bytes to find an entry.
 const EXTENT_BYTES: u64 = 16 << 10;

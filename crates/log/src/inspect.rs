@@ -28,7 +28,7 @@ pub struct Finding {
     pub file: String,
     /// The offset in the file, in bytes.
     pub offset: u64,
-    /// A description.
+    /// The text that describes the finding.
     pub what: String,
     /// Whether the finding is normal; if not, what the next start does about it.
     pub state: FindingState,
@@ -37,7 +37,7 @@ pub struct Finding {
 /// Whether a finding is normal.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum FindingState {
-    /// Normal.
+    /// The inspected part of the log is intact.
     Good,
     /// A torn tail after a crash; the next start removes it.
     Torn,
@@ -52,23 +52,23 @@ pub enum FindingState {
 /// The sums over all findings.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Totals {
-    /// Segment files.
+    /// The number of segment files.
     pub segments: u64,
-    /// Snapshots with an intact header.
+    /// The number of intact snapshots.
     pub snapshots: u64,
-    /// Intact batches.
+    /// The number of batches that could be read, completely or in part.
     pub batches: u64,
-    /// Entry records, including entries that were truncated later.
+    /// The number of entry records, including entries that were truncated later.
     pub entries: u64,
-    /// Hard state records.
+    /// The number of hard state records.
     pub hard_states: u64,
-    /// Entries whose ids are known and whose bytes are lost.
+    /// The number of entries whose ids are known and whose bytes are lost.
     pub lost_entries: u64,
-    /// Findings that are [`FindingState::Repairable`].
+    /// The number of findings that are [`FindingState::Repairable`].
     pub repairables: u64,
-    /// Findings that are [`FindingState::Damaged`].
+    /// The number of findings that are [`FindingState::Damaged`].
     pub damages: u64,
-    /// Findings that are [`FindingState::Newer`].
+    /// The number of findings that are [`FindingState::Newer`].
     pub newer: u64,
     /// The highest feature level of the snapshots; 0 if there are none.
     pub level: Level,
@@ -128,7 +128,7 @@ struct Inspection<'a> {
     records: bool,
     on_finding: &'a mut dyn FnMut(&Finding),
     totals: Totals,
-    /// The places of reported damage, so that the check of the whole log does not report them again.
+    /// The files and offsets of reported damage, so that the check of the whole log does not report them again.
     damages: Vec<(String, u64)>,
     owner: Option<(ClusterId, GroupId)>,
     closed: Option<Closing>,
@@ -172,7 +172,7 @@ impl Inspection<'_> {
         }
     }
 
-    /// The owner of the folder and the number of known peers.
+    /// Reports the owner of the folder and the number of known peers.
     fn identity<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         match self.keep(identity::owner_of(disk))? {
             Some(Some(Wanted { cluster, node })) => {
@@ -214,7 +214,7 @@ impl Inspection<'_> {
         Ok(found.flatten())
     }
 
-    /// The end of the log when the node was last stopped in order.
+    /// Reports where the log ended at the last clean shutdown, according to the file CLOSED.
     fn closing<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
         let (found, flaw) = self.keep(Closing::read(disk))?.flatten().unzip();
         if let Some(Note { file, offset, what }) = flaw.flatten() {
@@ -235,7 +235,7 @@ impl Inspection<'_> {
         Ok(())
     }
 
-    /// The log and the snapshots as a start would see them.
+    /// Checks the log and the snapshots together, as a starting node does, and reports the findings.
     fn whole<D: Disk + Clone>(
         &mut self,
         disk: &D,
@@ -262,7 +262,7 @@ impl Inspection<'_> {
         for id in index.damaged().filter(|id| id.index > covered) {
             self.totals.lost_entries += 1;
             let what = format!("entry {id} is lost here: a peer may still have its bytes");
-            // One line for each entry, although all have the same file and offset.
+            // Bypasses `say`, which reports each file and offset only once: each lost entry needs its own finding.
             let state = FindingState::Repairable;
             (self.on_finding)(&Finding { file: SEGMENT_DIR.to_owned(), offset: 0, what, state });
         }
@@ -272,7 +272,7 @@ impl Inspection<'_> {
         Ok(())
     }
 
-    /// Each snapshot, read completely. The check of the whole log says what a damaged one means for the node.
+    /// Reads and checks each snapshot completely. `whole` reports later whether the node can start without a damaged one.
     fn snapshots<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
         let options = SnapshotOptions { cluster, group, piece_bytes: 1, level_max: Level::MAX };

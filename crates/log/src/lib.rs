@@ -12,11 +12,11 @@
 //! its owner, [`Log::open`] takes the folder and recovers the log. `docs/log-format.md` describes the format, the
 //! crash model and each case of recovery.
 //!
-//! Reading order: [`disk`] (the trait), `record`, `segment` and [`spare`] (the files), [`log`] (the writer), `recovery`,
-//! `tail` and `salvage` (a torn tail or damage), `meeting` (the snapshot from which a node starts), `manifest` (where
-//! the log begins), `closed` (the proof of an orderly stop), `index` and [`read`] (reading entries back),
-//! [`snapshot_file`] with [`snapshot_writer`] and [`incoming`] (snapshots), `compaction`, [`identity`], [`inspect`],
-//! `founding` (a new cluster from the log of an old one or from a backup).
+//! Reading order: [`disk`] (the trait), `record`, `segment` and [`spare`] (the files), [`log`] (the writer),
+//! `recovery`, `tail` and `salvage` (a torn tail or damage), `meeting` (the snapshot from which a node starts),
+//! `manifest` (where the log begins), `closed` (the proof of a clean shutdown), `index` and [`read`] (reading entries
+//! back), [`snapshot_file`] with [`snapshot_writer`] and [`incoming`] (snapshots), `compaction`, [`identity`],
+//! [`inspect`], `founding` (a new cluster from the log of an old one or from a backup).
 
 pub mod disk;
 pub mod error;

@@ -65,7 +65,7 @@ pub struct Log<D: Disk> {
     /// Everything before this position is durable. Invariant: at most `end`, and in the same segment.
     pub(crate) durable: Position,
     pub(crate) next_batch: u64,
-    /// The first batch in the last segment.
+    /// The number of the first batch in the last segment.
     pub(crate) first_batch: u64,
     /// The file of the next segment.
     next_file: NextFile<D::File>,
@@ -170,7 +170,7 @@ impl<D: Disk> Log<D> {
         self.written
     }
 
-    /// Writes the contents between two installs together.
+    /// Writes `contents` in order. A snapshot install splits them: the writes before it and after it go into separate batches.
     fn write_parts(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
         let mut rest = contents;
         while let Some(place) = rest.iter().position(|content| content.install.is_some()) {
@@ -262,9 +262,9 @@ impl<D: Disk> Log<D> {
         Ok(Durable::attest(self.written))
     }
 
-    /// The length of the file that should be prepared for the next segment ([`Spare::prepare`]). `Some` once, when half
-    /// of the present segment is full. If no file is ready in time, the log reserves one itself. With large batches that
-    /// is faster, so the log asks for no file.
+    /// Asks for a pre-zeroed file for the next segment ([`Spare::prepare`]): returns its length, once, when the current
+    /// segment is half full. If no file is ready in time, the log allocates one itself. With large batches pre-zeroing
+    /// does not pay, so the result is `None`.
     pub fn wants_spare(&mut self) -> Option<u64> {
         let batches = self.next_batch - self.first_batch;
         let is_due = self.end.offset >= self.segment_len / 2
@@ -276,7 +276,7 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Takes the file for the next segment; `None` if the disk had no space for it.
+    /// Hands the prepared file for the next segment to the log. `spare` is `None` if the disk had no space for the file.
     ///
     /// # Panics
     /// If the log has not asked for it.
@@ -285,16 +285,15 @@ impl<D: Disk> Log<D> {
         self.next_file = spare.map_or(NextFile::Refused, NextFile::Ready);
     }
 
-    /// Records durably where the log ends, because the node stops in order. So the next start notices if the disk
-    /// lost anything since, even at the end of the log. A log that is dropped without this call is opened as after a
-    /// crash.
+    /// Records durably where the log ends, at a clean shutdown. So the next start notices if the disk lost anything
+    /// since, even at the end of the log. A log that is dropped without this call is opened as after a crash.
     ///
     /// # Errors
     /// Those of [`Log::sync`].
     pub fn close(mut self) -> Result<(), LogError> {
         self.sync()?;
         if self.install_waits {
-            // The next start completes the install, as after a crash. The recorded end would be wrong then.
+            // A snapshot install is incomplete. The next start completes it and so moves the end of the log: do not record the end.
             return Ok(());
         }
         let LogOptions { cluster, group, .. } = self.options;
@@ -310,7 +309,7 @@ impl<D: Disk> Log<D> {
         closing.write(self.dir.disk())
     }
 
-    /// The damage that was found when the log was opened and that did not prevent it, one line for each.
+    /// The non-fatal damage that was found when the log was opened, one line for each finding.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
@@ -331,7 +330,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Where to read the entries `from..=through`, up to about `bytes_max` bytes but at least one entry; `None` if
-    /// `from` is not in the log. Another thread may carry out the plan while this log goes on writing.
+    /// `from` is not in the log. Another thread may carry out the plan while this log continues to write.
     pub fn plan(&self, from: Index, through: Index, bytes_max: usize) -> Option<ReadPlan> {
         let extents = self.index.extents(from, through, EXTENTS_MAX);
         if extents.is_empty() {
@@ -425,7 +424,7 @@ impl<D: Disk> Log<D> {
             self.poisoned = true;
             return Err(LogError::io("cannot seal", &segment_name(self.end.segment), error));
         }
-        // The header of the new segment and the seal of the old one.
+        // Counts two sectors: the header of the new segment, and the seal that ends the old segment.
         self.written_bytes += 2 * SECTOR as u64;
         self.marks.push_back(SegmentMark {
             segment: header.segment,
@@ -462,8 +461,8 @@ fn reserve_bytes(segment_len: u64) -> u64 {
     sector + (segment_len / 8).min(HARD_STATE_RESERVE_BYTES) / sector * sector
 }
 
-/// If the mean batch is smaller, the next segment is written with zeros beforehand. That makes each sync about 150 µs
-/// shorter, and takes some 2 ms of processor time for each MiB.
+/// The next segment is pre-zeroed only if the average batch is smaller than this many bytes. Pre-zeroing makes each
+/// sync about 150 µs shorter, and takes about 2 ms of processor time for each MiB.
 const SMALL_BATCH_BYTES: u64 = 48 << 10;
 /// Space for at least 64 votes at the end of a large segment, in bytes.
 const HARD_STATE_RESERVE_BYTES: u64 = 64 << 10;

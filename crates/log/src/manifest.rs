@@ -37,7 +37,7 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    /// Reads the file LOG, whatever its cluster.
+    /// Reads the file LOG without checking to which cluster it belongs.
     pub(crate) fn read_any<D: Disk>(disk: &D) -> Result<Option<Manifest>, LogError> {
         let Some(body) = small_file::read(disk, MANIFEST_FILE, MANIFEST_MAGIC)? else { return Ok(None) };
         let mut fields = &body[..];

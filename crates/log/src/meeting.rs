@@ -10,15 +10,15 @@ use crate::index::LogIndex;
 use crate::segment::SEGMENT_DIR;
 use crate::snapshot_file::{self, Origin, SNAPSHOT_DIR, SnapshotFile, SnapshotOptions, file_name};
 
-/// The snapshot that fits the log.
+/// The result of the search for the snapshot from which a node starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Meeting {
-    /// The newest intact snapshot that fits the log.
+    /// The newest intact snapshot that leaves no gap before the log.
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// Whether the snapshot came from a peer and a crash interrupted its install.
     pub(crate) unfinished: bool,
-    /// Set if no snapshot fits and the log does not reach back to its beginning: the last entry that a lost snapshot
-    /// is known to have covered.
+    /// Set if the log is compacted and no usable snapshot is left: the last entry that the lost snapshot is known to
+    /// have covered.
     pub(crate) lost: Option<EntryId>,
     /// Snapshots that cannot be used: damaged, or they end before the log begins.
     aside: Vec<(EntryId, Origin)>,
@@ -26,8 +26,8 @@ pub(crate) struct Meeting {
 }
 
 impl Meeting {
-    /// Finds the newest intact snapshot that fits the log. Changes nothing. With `damage_kept` a damaged snapshot is
-    /// skipped, and it is no error if none is left.
+    /// Finds the newest intact snapshot that leaves no gap before the log. Changes nothing. With `damage_kept`, damaged
+    /// snapshots are skipped, and it is not an error if no snapshot is left.
     pub(crate) fn find<D: Disk + Clone>(
         disk: &D,
         options: &SnapshotOptions,
@@ -98,8 +98,8 @@ impl Meeting {
     }
 }
 
-/// Removes the snapshots that were put aside and that end with this entry or before it. Called when a newer snapshot
-/// is durable.
+/// Removes the unusable snapshots (files `*.aside`) that end at or before the entry `newest`. Called when a newer
+/// snapshot is durable.
 pub(crate) fn remove_aside<D: Disk>(disk: &D, newest: EntryId) -> Result<(), LogError> {
     for (last, origin) in list_aside(disk)? {
         if last.index <= newest.index {
@@ -144,7 +144,7 @@ fn newer(one: EntryId, other: EntryId) -> EntryId {
     if other.index > one.index { other } else { one }
 }
 
-/// The last entries of the snapshots that this node took and that were put aside.
+/// The last entry of each unusable snapshot (file `*.aside`) that this node took itself.
 fn aside_taken<D: Disk>(disk: &D) -> Result<Vec<EntryId>, LogError> {
     let taken = |(last, origin)| (origin == Origin::Taken).then_some(last);
     Ok(list_aside(disk)?.into_iter().filter_map(taken).collect())
@@ -155,5 +155,5 @@ fn list_aside<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
     Ok(names.iter().filter_map(|name| snapshot_file::parse_name(name.strip_suffix(ASIDE)?)).collect())
 }
 
-/// The suffix of a snapshot that was put aside.
+/// The suffix that is added to the file name of an unusable snapshot.
 const ASIDE: &str = ".aside";

@@ -41,7 +41,7 @@ pub struct LogOptions {
     /// its own size.
     pub segment_bytes: u64,
     /// How many bytes of the newest entries recovery passes to the core, counted by their commands. The last entry is
-    /// always passed.
+    /// always passed, unless it is damaged.
     pub window_bytes_max: usize,
     /// The members of a new cluster, written as the first entry of a new log. `None` for a node that joins an
     /// existing cluster. Ignored if the log exists.
@@ -55,7 +55,7 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// Segments of 16 MiB and a window of 64 MiB, for a new cluster with these members.
+    /// The default settings: segments of 16 MiB, and recovery returns up to 64 MiB of the newest entries.
     pub fn new(cluster: ClusterId, bootstrap: Option<Membership>) -> LogOptions {
         LogOptions {
             cluster,
@@ -69,13 +69,13 @@ impl LogOptions {
     }
 }
 
-/// An opened log, as the writer continues it.
+/// The result of opening a log: the state that the writer needs to continue.
 pub(crate) struct OpenedLog<F> {
     pub(crate) file: F,
     pub(crate) segment_len: u64,
     pub(crate) end: Position,
     pub(crate) next_batch: u64,
-    /// The first batch in the last segment.
+    /// The number of the first batch in the last segment.
     pub(crate) first_batch: u64,
     pub(crate) index: LogIndex,
     pub(crate) marks: VecDeque<SegmentMark>,
@@ -162,7 +162,7 @@ pub(crate) fn open<D: Disk + Clone>(
     Ok((opened, stored))
 }
 
-/// D14: the file LOG is missing. That is correct only for a new node.
+/// Called if the file LOG is missing. Fails if other files show that this node had a log before (case D14).
 fn refuse_without_manifest<D: Disk>(disk: &D, closed: Option<Closing>) -> Result<(), LogError> {
     let what = if closed.is_some() {
         "the file is missing, but this node had a log when it was last stopped"
@@ -176,7 +176,7 @@ fn refuse_without_manifest<D: Disk>(disk: &D, closed: Option<Closing>) -> Result
     Err(LogError::corrupt(MANIFEST_FILE, 0, what))
 }
 
-/// The beginning of a log that follows a snapshot.
+/// The initial state of an empty log that begins after a received snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Anew {
     pub(crate) base: EntryId,
@@ -185,8 +185,8 @@ pub(crate) struct Anew {
     pub(crate) hard_state: HardState,
 }
 
-/// Completes an install that a crash interrupted: the log starts again after the received snapshot. A vote from an
-/// older term than that of the snapshot is dropped; a term may always rise.
+/// Completes an install that a crash interrupted: the log starts again after the received snapshot. If the snapshot has
+/// a higher term than the node, the node takes that term and clears its vote.
 fn finish_install<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -237,13 +237,13 @@ pub(crate) fn begin_anew<D: Disk>(
     Ok((file, segment_bytes))
 }
 
-/// The numbers of the existing segments, in order. D7 if the first one or one in the middle is missing.
+/// The numbers of the existing segments, in order. Fails if the first one or one in the middle is missing (case D7).
 pub(crate) fn list_segments<D: Disk>(disk: &D, manifest: Option<&Manifest>) -> Result<Vec<u64>, LogError> {
     let names = disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
     let mut segments: Vec<u64> = names.iter().filter_map(|name| segment_of_name(name)).collect();
     segments.sort_unstable();
     let first = manifest.map_or(FIRST_SEGMENT, |manifest| manifest.first_segment);
-    // Older segments were compacted, but a crash came before they were removed.
+    // Ignores compacted segments that a crash left behind.
     segments.retain(|segment| *segment >= first);
     if let Some(last) = segments.last()
         && *last > first

@@ -18,7 +18,7 @@ pub struct Overlay<D: Disk> {
     layer: Rc<RefCell<Layer<D::File>>>,
 }
 
-/// The changes.
+/// The changes that an `Overlay` keeps in memory.
 struct Layer<F> {
     /// The files that were opened, created, renamed or removed here, by name; `None` for a removed name.
     files: BTreeMap<String, Option<Rc<Sheet<F>>>>,
@@ -26,12 +26,12 @@ struct Layer<F> {
     folders: BTreeSet<String>,
 }
 
-/// One file.
+/// One file of an `Overlay`: the file on the lower disk, and the pages that were written over it.
 struct Sheet<F> {
     /// The file on the lower disk; `None` if the file was created here.
     below: Option<F>,
-    /// How many bytes of the lower file are still visible. A file that was truncated and extended again reads as
-    /// zeros there.
+    /// How many bytes of the lower file are still visible. Truncation lowers this number, so that the removed bytes
+    /// read as zeros if the file is extended again.
     below_len: Cell<u64>,
     len: Cell<u64>,
     /// The written pages by number.
@@ -239,5 +239,5 @@ impl<D: Disk> Disk for Overlay<D> {
     }
 }
 
-/// The unit in which changes are kept.
+/// The size of the pages in which written data is kept in memory, in bytes.
 const PAGE_BYTES: usize = 4096;

@@ -13,12 +13,12 @@ use crate::index::Extent;
 use crate::record::{self, FoundRecord, Head, Record, RecordKind, SECTOR, Seed};
 use crate::segment::segment_name;
 
-/// Where some entries are stored. Their bytes never change, because a truncation also only appends to the log; and
-/// each read names its offset. So the writer may go on at the same time.
+/// The file positions of a range of entries. Another thread may read them while the log is written: stored bytes never
+/// change (even a truncation only appends records), and each read uses its own file offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadPlan {
     pub(crate) cluster: ClusterId,
-    /// Invariant: consecutive; the first extent holds `from`.
+    /// The ranges of entries to read, with their file positions. Invariant: consecutive; the first range holds `from`.
     pub(crate) extents: Vec<Extent>,
     pub(crate) from: Index,
     pub(crate) through: Index,
@@ -46,7 +46,7 @@ impl ReadPlan {
         Ok(taken.entries)
     }
 
-    /// Reads one extent. Returns false when the plan's limit in bytes is reached.
+    /// Reads the entries of `extent` into `taken`. Returns false when the plan's limit in bytes is reached.
     fn read_extent<D: Disk>(
         &self,
         segment: &mut Segment<'_, D>,
@@ -60,8 +60,8 @@ impl ReadPlan {
                 offset = (offset + 1).next_multiple_of(SECTOR as u64);
                 continue;
             };
-            // A repaired entry has an extent of its own, which begins at the repaired record. Repaired records inside
-            // of another extent are skipped.
+            // A repaired entry is read through its own `Extent`, which begins at its new record. So a repair record in
+            // the middle of an `Extent` is skipped.
             let skips = found.head.kind.is_repair() && offset != extent.place.offset;
             let entry = entry_of(&found.head, segment.chunk.slice(found.body.clone()));
             let entry = entry.map_err(|what| segment.corrupt(offset, what))?;
@@ -200,7 +200,7 @@ pub(crate) fn entry_of(head: &Head, mut body: Bytes) -> Result<Option<Entry>, St
     Ok(Some(Entry { id, timestamp_ms, uptime_ms, payload }))
 }
 
-/// The size of an entry as limits in bytes count it: its payload and a constant.
+/// The size of an entry for the purpose of byte limits: its payload plus a fixed overhead.
 pub(crate) fn entry_bytes(payload: &Payload) -> usize {
     ENTRY_OVERHEAD_BYTES
         + match payload {
@@ -241,11 +241,11 @@ pub(crate) fn fill<D: Disk>(
     Ok(filled)
 }
 
-/// The size of the first chunk in bytes. Most reads need one entry near the beginning of an extent.
+/// The size of the first read from a segment, in bytes. It is small because most callers need only one entry.
 const CHUNK_BYTES_MIN: usize = 16 << 10;
-/// The largest chunk in bytes, except for a single record that is larger.
+/// The largest read from a segment in bytes, unless a single record is larger.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
-/// The largest number of extents in a plan.
+/// The largest number of extents (ranges of entries, about 16 KiB each) in a `ReadPlan`.
 pub(crate) const EXTENTS_MAX: usize = 1024;
-/// What an entry counts in addition to its payload, in bytes.
+/// The bytes that each entry counts toward byte limits in addition to its payload.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 64;

@@ -48,7 +48,7 @@ impl RealDisk {
         Ok(RealDisk { dir: path.into(), writable: false })
     }
 
-    /// The folder of the file at `path`, which must not be changed, and the name of the file in it.
+    /// Opens the folder that contains the file `path` read-only. Returns the folder and the name of the file.
     ///
     /// # Errors
     /// [`LogError::Io`] if there is no such folder, or if the name is not UTF-8.
@@ -183,7 +183,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Preallocation for file systems without support for it: writes zeros.
+/// Writes `len` zeros: the fallback for file systems that do not support `fallocate`.
 fn write_zeros(file: &File, len: u64) -> io::Result<()> {
     let zeros = vec![0; ZEROS_BYTES];
     let mut offset = 0;

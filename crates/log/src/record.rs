@@ -1,10 +1,10 @@
-//! A record: the frame around each item in a segment after the header.
+//! A record: the checksummed frame around each item in a segment file, such as an entry or a hard state.
 //!
 //! ```text
-//!  0        4        8   9       12       16       24       32             40
-//!  ├────────┼────────┼───┼────────┼────────┼────────┼────────┼──────────────┼────────────────┬─ ─ ─ ─┐
-//!  │ CRC-32C│ length │ K │ zero   │ group  │ term   │ index  │ timestamp ms │ body           │ zeros │
-//!  └────────┴────────┴───┴────────┴────────┴────────┴────────┴──────────────┴────────────────┴─ ─ ─ ─┘
+//!  0         4        8      9      12      16     24      32             40          48
+//!  ├─────────┼────────┼──────┼──────┼───────┼──────┼───────┼──────────────┼───────────┼──────┼───────┤
+//!  │ CRC-32C │ length │ kind │ zero │ group │ term │ index │ timestamp ms │ uptime ms │ body │ zeros │
+//!  └─────────┴────────┴──────┴──────┴───────┴──────┴───────┴──────────────┴───────────┴──────┴───────┘
 //! ```
 //! Numbers are little-endian. The length counts header and body; zeros pad the record to a multiple of 8 bytes. A
 //! length of zero means that the rest of the sector is empty. The checksum covers the bytes from byte 4 to the end of
@@ -19,7 +19,7 @@ use quorate_core::types::{ClusterId, GroupId};
 pub(crate) struct Seed(u32);
 
 impl Seed {
-    /// The seed for a segment of a cluster.
+    /// The checksum seed for one segment, computed from the cluster id and the segment number.
     pub(crate) fn new(cluster: ClusterId, segment: u64) -> Seed {
         Seed(crc32c::crc32c_append(crc32c::crc32c(&cluster.0), &segment.to_le_bytes()))
     }
@@ -117,13 +117,13 @@ pub(crate) struct Record {
 /// What [`look`] found at an offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FoundRecord {
-    /// A record.
+    /// A record with a correct checksum.
     Record(Record),
     /// The rest of the sector is empty.
     Nothing,
     /// The given bytes end before the record does. This many bytes are needed, counted from the start of the record.
     CutOff(usize),
-    /// No valid record of this offset, with the reason.
+    /// The bytes at the offset are not a valid record. Holds the reason.
     Flawed(&'static str),
 }
 
@@ -151,8 +151,8 @@ pub(crate) fn put_head(record: &mut [u8], seed: Seed, offset: u64, head: Head) {
     record[0..4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Decodes the record at `at` in `bytes`. `base` is the offset in the file at which `bytes` begins. Never panics,
-/// whatever the bytes are.
+/// Decodes the record at `at` in `bytes`. `base` is the offset in the file at which `bytes` begins. No content of
+/// `bytes` causes a panic.
 pub(crate) fn look(bytes: &[u8], at: usize, seed: Seed, base: u64) -> FoundRecord {
     let Some(rest) = bytes.get(at..) else { return FoundRecord::CutOff(8) };
     let Some(mut start) = rest.get(..8) else { return FoundRecord::CutOff(8) };
@@ -211,7 +211,7 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 
 /// The length of a record header in bytes.
 pub(crate) const HEAD_LEN: usize = 48;
-/// Records start at multiples of this.
+/// Records start at offsets that are multiples of this many bytes.
 pub(crate) const ALIGN: usize = 8;
 /// The unit that a disk writes completely or not at all, in bytes.
 pub(crate) const SECTOR: usize = 512;

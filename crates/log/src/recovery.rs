@@ -22,7 +22,7 @@ use crate::segment::{
 };
 use crate::tail::{self, Proven, Suspect};
 
-/// The log to read, and how much of its end to return.
+/// The inputs of recovery: the facts that the log must match, and how many bytes of its newest entries to return.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Expected {
     pub(crate) cluster: ClusterId,
@@ -30,7 +30,7 @@ pub(crate) struct Expected {
     pub(crate) window_bytes_max: usize,
     /// The entry before the first one in the log, as the file LOG says.
     pub(crate) base: EntryId,
-    /// The end of the log when the node was last stopped in order.
+    /// The end of the log at the last clean shutdown, from the file CLOSED.
     pub(crate) closed: Option<Closing>,
     pub(crate) proven: Proven,
     /// Whether to accept a log that lacks the bytes of entries whose ids are known.
@@ -51,7 +51,7 @@ pub(crate) struct Examined {
     unproven: (u64, Vec<u8>),
     /// The sectors of the torn tail.
     cut: Vec<Range<usize>>,
-    /// Where the seal of the previous segment belongs, if the last segment is still empty.
+    /// The position for the seal (end marker) of the previous segment, which `repair` writes again. Set if the last segment is empty.
     seal: Option<Position>,
 }
 
@@ -218,11 +218,11 @@ impl Replay {
         }
     }
 
-    /// D9: the header of a segment describes the log before it. An older copy or a foreign segment describes another
-    /// log.
+    /// Checks that the header of a segment matches the log that was read before it (case D9). The check fails for an
+    /// older copy of a segment and for a segment of another log.
     ///
-    /// If the beginning of the log was compacted, only the entry before it is known. The header of the first segment
-    /// gives the rest.
+    /// In the first segment of a compacted log only the previous entry can be checked. The batch number and the hard
+    /// state are taken from its header.
     fn check_follows(
         &mut self,
         file: &str,
@@ -268,7 +268,7 @@ impl Replay {
                     }
                     return Ok(SegmentEnd { at, sealed: true, cut: Vec::new() });
                 }
-                // D6: a segment is created only after the one before it is durable. Only the seal may be missing.
+                // D6: a segment is created only after the one before it is durable. A crash can leave the older one without its seal (end marker).
                 Scanned::BrokenBatch(broken)
                     if !is_last && broken.case == Case::NoStart && is_zero(&segment.bytes[at..]) =>
                 {
@@ -299,8 +299,8 @@ impl Replay {
         }
     }
 
-    /// If the log ended here when the node was stopped in order, and no batch of it follows: the sectors after the
-    /// end that are not empty. The log never wrote there, so the bytes mean nothing.
+    /// The non-empty sectors after `at`, if the log ended at `at` at a clean shutdown and no batch follows. The log
+    /// never wrote these sectors, so recovery may overwrite them with zeros.
     fn behind_the_end(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
         let here = Position { segment: segment.segment, offset: at as u64 };
         if !self.expected.damage_kept || self.expected.closed.is_none_or(|closed| closed.end != here) {
@@ -446,7 +446,7 @@ impl RecentEntries {
         self.shrink();
     }
 
-    /// Fills the slot of a repaired entry that `behind` newer entries follow, if the slot is still in the window.
+    /// Puts a repaired entry into its empty slot, if that slot is still kept. `behind` is the number of newer entries.
     fn fill(&mut self, behind: u64, entry: Entry) {
         let len = self.entries.len();
         let at = usize::try_from(behind).ok().and_then(|behind| len.checked_sub(1 + behind));

@@ -47,7 +47,7 @@ impl SegmentBytes<'_> {
         None
     }
 
-    /// The footer is lost and the start record is intact: all records must be intact.
+    /// Salvages a batch whose footer is lost, with the help of its start record. `None` unless all records are intact.
     fn by_start(&self, at: usize, head: BatchHead) -> Option<Batch> {
         let footer_at = footer_place(at, head)?;
         let (mut items, runs) = self.walk(at, at + head.records_len as usize, head).ok()?;
@@ -63,7 +63,7 @@ impl SegmentBytes<'_> {
         })
     }
 
-    /// The footer is intact: it names the entries, and every record that can be read is kept.
+    /// Salvages a batch with the help of its intact footer, which lists the entries. Keeps every record that can be read.
     fn by_footer(&self, at: usize, footer_at: usize, footer: Footer) -> Option<Batch> {
         let mut walk = Walk {
             segment: self,
@@ -155,7 +155,7 @@ impl Walk<'_, '_> {
         Some(next)
     }
 
-    /// Reports the entries before this position of `ids` as lost.
+    /// Marks the entries `ids[next..place]` as lost.
     fn lose_up_to(&mut self, place: usize) {
         self.items.extend(self.ids[self.next..place].iter().map(|id| Item::Lost(*id)));
         self.next = place;
@@ -167,7 +167,7 @@ fn footer_place(at: usize, head: BatchHead) -> Option<usize> {
     at.checked_add((head.records_len as usize).next_multiple_of(SECTOR))
 }
 
-/// The ids in these runs; `None` if there are more than the batch has space for.
+/// Expands `runs` into single entry ids; `None` if there are more ids than the batch has space for.
 fn ids_of(runs: &[Run], head: BatchHead) -> Option<Vec<EntryId>> {
     let count = runs.iter().try_fold(0_u64, |count, run| count.checked_add(run.len))?;
     let fits = count < u64::from(head.records) && count * HEAD_LEN as u64 <= u64::from(head.records_len);
@@ -179,6 +179,6 @@ fn ids_of(runs: &[Run], head: BatchHead) -> Option<Vec<EntryId>> {
     (fits && in_range).then(|| runs.iter().flat_map(of).collect())
 }
 
-/// How often the bytes of a segment are checked at most in the search for the next record after a damaged one.
+/// The search for the next record after a damaged one checksums at most this many times the size of the segment.
 /// Without a bound, bytes that look like many record headers would make the search very slow.
 const LOOKS_MAX: usize = 8;

@@ -24,7 +24,7 @@ pub(crate) struct SegmentBytes<'a> {
 pub(crate) enum Scanned {
     /// An intact batch.
     Batch(Batch),
-    /// The seal: the log continues in this segment.
+    /// The seal that ends the segment, with the number of the next segment.
     Seal(u64),
     /// No intact batch.
     BrokenBatch(BrokenBatch),
@@ -35,9 +35,9 @@ pub(crate) enum Scanned {
 pub(crate) struct Batch {
     pub(crate) head: BatchHead,
     pub(crate) runs: Vec<Run>,
-    /// Term and vote at its end, from the footer; `None` if the footer is lost. In that case all records are intact.
+    /// Term and vote at the end of the batch, from the footer; `None` if the footer is lost. In that case all records are intact.
     pub(crate) hard_state: Option<HardState>,
-    /// Its records without the start record, in order, with marks for missing ones.
+    /// The records of the batch in order, without the start record, and with markers for damaged records.
     pub(crate) items: Vec<Item>,
     /// Where the next batch begins.
     pub(crate) end: usize,
@@ -45,10 +45,10 @@ pub(crate) struct Batch {
     pub(crate) flaws: Vec<(usize, String)>,
 }
 
-/// The records of an intact batch, and the runs of its entries.
+/// The records of an intact batch, and the ids of its entries as ranges of one term each.
 pub(crate) type Walked = (Vec<Item>, Vec<Run>);
 
-/// The next part of a batch.
+/// One part of a batch that was read: a record, or a marker for damage.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Item {
     /// An intact record and its offset in the segment.
@@ -68,13 +68,13 @@ pub(crate) struct BrokenBatch {
     pub(crate) what: String,
 }
 
-/// The cases of `docs/log-format.md`. A crash can cause the first three if the batch was not synced; it cannot cause
-/// the others.
+/// The ways in which a batch can be invalid, as numbered in `docs/log-format.md`. A crash can cause the first three if
+/// the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Case {
-    /// T1: the first sector is empty.
+    /// T1: the first sector of the batch is all zeros.
     NoStart,
-    /// T2: the sector of the footer is empty.
+    /// T2: the sector where the footer of the batch belongs is all zeros.
     NoFooter,
     /// T3: between start and footer more sectors are empty than the footer says.
     RecordsLost,
@@ -87,7 +87,7 @@ pub(crate) enum Case {
 }
 
 impl Case {
-    /// Whether a crash before the sync can cause this.
+    /// Whether a crash before the sync can leave a batch in this state.
     pub(crate) fn may_be_torn(self) -> bool {
         match self {
             Case::NoStart | Case::NoFooter | Case::RecordsLost => true,
@@ -102,7 +102,7 @@ impl SegmentBytes<'_> {
         LogError::corrupt(self.file, at as u64, what)
     }
 
-    /// Reads at `at`, which is a sector boundary.
+    /// Reads the batch or the seal (end marker of the segment) at the offset `at`, which is a sector boundary.
     pub(crate) fn scan(&self, at: usize) -> Scanned {
         let broken =
             |case, at, what: &str| Scanned::BrokenBatch(BrokenBatch { case, at, what: what.to_owned() });
@@ -149,8 +149,8 @@ impl SegmentBytes<'_> {
         }
     }
 
-    /// The start record or the footer in this sector, if it is intact. `as_if_at` is the offset for which its
-    /// checksum must be correct.
+    /// Decodes the start record or the footer in the sector at `at`, if it is intact. The checksum is verified for the
+    /// offset `as_if_at`, so that a caller can recognise a misdirected write.
     pub(crate) fn batch_head_at(&self, at: usize, as_if_at: usize) -> Option<(RecordKind, BatchHead)> {
         let sector = self.sector(at)?;
         let FoundRecord::Record(record) = record::look(sector, 0, self.seed, as_if_at as u64) else {
@@ -238,8 +238,7 @@ impl SegmentBytes<'_> {
         head: BatchHead,
     ) -> Result<Walked, (usize, &'static str)> {
         let body = &self.bytes[..records_end];
-        // A record has at least a header. So the capacity never exceeds the bytes that are there, whatever the count
-        // says.
+        // Each record takes at least `HEAD_LEN` bytes. That limits the allocation even if the record count is wrong.
         let records_max = (head.records_len as usize / HEAD_LEN).min(head.records as usize);
         let mut records: Vec<Item> = Vec::with_capacity(records_max);
         let mut runs: Vec<Run> = Vec::new();
@@ -275,7 +274,7 @@ impl SegmentBytes<'_> {
     }
 }
 
-/// Adds an entry to the runs, as the writer does.
+/// Extends the last run if `id` directly follows it in the same term, else begins a new run. The writer does the same.
 fn count_run(runs: &mut Vec<Run>, id: EntryId) {
     match runs.last_mut() {
         Some(run)

@@ -1,10 +1,10 @@
 //! One segment file: its name, its header sector, and how a new segment is created. `spare.rs` prepares its file.
 //!
 //! ```text
-//!  0          8         12        16        32        40       44        52        60        68       76      84       508   512
-//!  ├──────────┼─────────┼─────────┼─────────┼─────────┼────────┼─────────┼─────────┼─────────┼────────┼───────┼────────┼─────┤
-//!  │ magic    │ version │ group   │ cluster │ segment │ length in bytes  │ previous: end, term, index │ batch │ term, vote … │ CRC │
-//!  └──────────┴─────────┴─────────┴─────────┴─────────┴────────┴─────────┴─────────┴─────────┴────────┴───────┴────────┴─────┘
+//!  0       8         12      16        32        40       48                           72      80           96      508   512
+//!  ├───────┼─────────┼───────┼─────────┼─────────┼────────┼────────────────────────────┼───────┼────────────┼───────┼─────┤
+//!  │ magic │ version │ group │ cluster │ segment │ length │ previous: end, term, index │ batch │ term, vote │ zeros │ CRC │
+//!  └───────┴─────────┴───────┴─────────┴─────────┴────────┴────────────────────────────┴───────┴────────────┴───────┴─────┘
 //! ```
 
 use std::io;
@@ -205,10 +205,10 @@ pub(crate) fn segment_of_name(name: &str) -> Option<u64> {
 
 /// The number of the first segment of a new log.
 pub(crate) const FIRST_SEGMENT: u64 = 1;
-/// Stands in the header of a segment in place of the end of the previous segment, if the segment begins a log after a
-/// snapshot.
+/// The value of `previous_end` in the header of a segment that has no predecessor, because it begins the log after a
+/// received snapshot.
 pub(crate) const FOLLOWS_NOTHING: u64 = u64::MAX;
-/// The smallest segment has space for its header, a membership of some hundred members, a vote and a seal.
+/// The smallest permitted length of a segment, in bytes.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4096;
 /// The longest segment in bytes: recovery holds one segment in memory.
 pub(crate) const SEGMENT_BYTES_MAX: usize = 1 << 30;

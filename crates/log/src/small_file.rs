@@ -69,7 +69,7 @@ pub(crate) fn replace<D: Disk>(disk: &D, name: &str, magic: [u8; 8], body: &[u8]
         disk.sync(&file)
     });
     if let Err(error) = written {
-        // If this fails too, the next attempt removes the file.
+        // If the temporary file cannot be removed now, the next attempt removes it.
         let _ = disk.remove(&beside);
         return Err(LogError::of_growing("cannot write", name, error));
     }

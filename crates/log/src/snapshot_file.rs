@@ -34,17 +34,17 @@ pub struct SnapshotOptions {
     /// The length of a piece in the snapshots that this node takes, in bytes: at least 1, at most
     /// [`PIECE_BYTES_MAX`]. A snapshot from a peer keeps its own length.
     pub piece_bytes: usize,
-    /// The highest feature level that this binary understands. A snapshot of a higher level is refused when its
-    /// header is read. `u16::MAX` for a caller that does not use the state.
+    /// The highest feature level that this binary understands. A snapshot of a higher level is refused when its header
+    /// is read. A caller that does not use the state passes `Level::MAX`.
     pub level_max: Level,
 }
 
 /// The origin of a snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Origin {
-    /// This node took it from its own state. So its log held all covered entries.
+    /// This node took the snapshot from its own state. So its log held all covered entries.
     Taken,
-    /// It came from a peer. Until its install is complete, the log may lack covered entries.
+    /// The snapshot came from a peer. Until its install is complete, the log may lack covered entries.
     Received,
 }
 
@@ -266,7 +266,7 @@ impl Header {
         Some((offset, PIECE_HEAD_BYTES + len))
     }
 
-    /// The state in this piece, if the piece is valid.
+    /// The payload of a piece of the snapshot; `None` if its length or its checksum is wrong.
     pub(crate) fn check_piece(&self, cluster: ClusterId, number: u64, piece: &Bytes) -> Option<Bytes> {
         let (_, len) = self.place(number)?;
         if piece.len() != len || number == 0 {
@@ -381,7 +381,7 @@ pub(crate) fn piece_check(cluster: ClusterId, last: EntryId, number: u64, conten
     crc32c::crc32c_append(seed, content)
 }
 
-/// The checksum of the checksums of all pieces up to this one.
+/// Adds the length and the checksum of `piece` to `check`, the running checksum over all pieces.
 pub(crate) fn chain(check: u32, piece: &[u8]) -> u32 {
     crc32c::crc32c_append(check, &piece[..PIECE_HEAD_BYTES])
 }
@@ -421,7 +421,7 @@ pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
 pub const PIECE_BYTES_MAX: usize = 4 << 20;
 /// The length field and the checksum of a piece, in bytes.
 pub(crate) const PIECE_HEAD_BYTES: usize = 8;
-/// The longest header in bytes: it names some thousand nodes at most.
+/// The longest header of a snapshot, in bytes.
 pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
 /// The longest state in bytes, so that sums of lengths never overflow.
 const CONTENT_BYTES_MAX: u64 = 1 << 60;

@@ -21,7 +21,7 @@ pub struct SnapshotWriter<D: Disk> {
     file: D::File,
     options: SnapshotOptions,
     header: Header,
-    /// The current piece, after the space for its length and checksum.
+    /// The buffer for the current piece. Its first bytes are reserved for length and checksum.
     piece: Vec<u8>,
     /// The number of pieces that were written.
     pieces: u64,
@@ -81,7 +81,7 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     /// Removes the incomplete snapshot and frees its space.
     ///
     /// # Errors
-    /// [`LogError::Io`]: the next [`SnapshotWriter::begin`] or the next start removes the file.
+    /// [`LogError::Io`]: the next [`SnapshotWriter::begin`] removes the file.
     pub fn discard(self) -> Result<(), LogError> {
         self.disk.remove(&self.beside).map_err(|error| LogError::io("cannot remove", &self.beside, error))
     }

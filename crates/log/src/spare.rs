@@ -11,7 +11,7 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::segment::reserve;
 
-/// A file of zeros that becomes the next segment. There is at most one, because all have the same name.
+/// A file of zeros that becomes the next segment. There is at most one, because its file name is fixed.
 #[derive(Debug)]
 pub struct Spare<F> {
     pub(crate) file: F,
@@ -49,16 +49,16 @@ fn write_zeros<D: Disk>(disk: &D, file: &D::File, len: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The file of the next segment, as the log knows it.
+/// The state of the pre-zeroed file for the next segment.
 #[derive(Debug)]
 pub(crate) enum NextFile<F> {
-    /// The log has not asked for it.
+    /// The log has not asked for the file yet.
     Missing,
-    /// Another thread prepares it.
+    /// Another thread is preparing the file.
     Asked,
-    /// It is ready.
+    /// The file is ready to become the next segment.
     Ready(Spare<F>),
-    /// There was no space for it. The log asks again in the next segment.
+    /// The disk had no space for the file. The log asks again in the next segment.
     Refused,
 }
 

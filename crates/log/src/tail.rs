@@ -18,18 +18,18 @@ use crate::small_file;
 /// The part of the log that is known to have been durable.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Proven {
-    /// Everything before this position.
+    /// Everything before this position was durable.
     pub(crate) through: Position,
-    /// The file that proves it.
+    /// The name of the file that records the durable position: CLOSED or DURABLE.
     pub(crate) by: &'static str,
 }
 
 impl Proven {
-    /// No part.
+    /// No part of the log is known to have been durable.
     pub(crate) const NOTHING: Proven =
         Proven { through: Position { segment: 0, offset: 0 }, by: CLOSED_FILE };
 
-    /// The proof in the file CLOSED or in the file DURABLE, whichever reaches further. Both may be missing.
+    /// Reads the durable position from the files CLOSED and DURABLE, and takes the later one. Both files may be missing.
     pub(crate) fn read<D: Disk>(disk: &D, closed: Option<Closing>) -> Result<Proven, LogError> {
         let closed =
             closed.map_or(Proven::NOTHING, |closed| Proven { through: closed.end, ..Proven::NOTHING });
@@ -42,9 +42,9 @@ impl Proven {
         Ok(if through > closed.through { Proven { through, by: DURABLE_FILE } } else { closed })
     }
 
-    /// Writes the file DURABLE, if it does not reach to `through`, where the last damaged batch ends. Called before a
-    /// start changes the log. The proof that the batch was durable may be in a later batch, which the start cuts, or
-    /// in CLOSED, which the first write removes. Without a proof the next start would take the damaged batch for a
+    /// Records in the file DURABLE that the log was durable up to `through`, the end of the last damaged batch. Called
+    /// before a start changes the log, because the other proofs may disappear: the start may remove a later, torn
+    /// batch, and the first write removes CLOSED. Without a proof the next start would treat the damaged batch as a
     /// torn tail, and remove its entries.
     pub(crate) fn keep<D: Disk>(self, disk: &D, through: Position) -> Result<(), LogError> {
         if (self.by == DURABLE_FILE && self.through >= through) || planted::is(Bug::DamageProofForgotten) {
@@ -108,7 +108,7 @@ pub(crate) fn judge(
     Ok(cut)
 }
 
-/// D12: the start or the footer of the batch that belongs at `end` is at `at`.
+/// Whether the sector at `at` is a misdirected write: the start or the footer of the batch that belongs at `end` (case D12).
 fn stands_elsewhere(segment: &SegmentBytes<'_>, at: usize, end: usize, broken: &BrokenBatch) -> bool {
     let is = |wanted: RecordKind, place: usize| {
         at != place && segment.batch_head_at(at, place).is_some_and(|(kind, _)| kind == wanted)
@@ -123,8 +123,8 @@ pub(crate) struct Suspect {
     pub(crate) bytes: Bytes,
 }
 
-/// D12: a damaged batch may be the place to which the disk wrote the batch that belongs at the end of the last
-/// segment.
+/// Fails if a damaged batch was overwritten by a misdirected write of the batch that belongs at `end` in the last
+/// segment (case D12).
 pub(crate) fn refuse_misplaced(
     segment: &SegmentBytes<'_>,
     end: usize,

@@ -1,5 +1,5 @@
-//! Indexes of the instances: by the end of their timeouts, by the time in their states, and by the values that limits count. They are computed from the
-//! instances, so no snapshot has them.
+//! Secondary indexes of the instances: by deadline, by the time at which they entered their state, and by the context value that a state's `limit`
+//! groups by. The indexes are computed from the instances, so snapshots do not contain them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -11,14 +11,14 @@ use crate::data::Data;
 use crate::definition::{Definition, StateId};
 use crate::instance::Instance;
 
-/// See the comment of this file.
+/// Secondary indexes of all instances, to find the next timeout, the oldest instance of a state, and the counts for state limits.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Agenda {
     /// The instances with a deadline.
     due: BTreeSet<Due>,
     /// The instances in each state by the time at which they entered it, by machine, version and state.
     aged: BTreeMap<(Arc<str>, u64, StateId), BTreeSet<Aged>>,
-    /// The number of instances that a limit counts together, by machine, state and value.
+    /// For states with `limit.per`: the number of instances, by machine, state and value of the `per` field.
     crowds: BTreeMap<(Arc<str>, String, Data), u64>,
     /// The memory of all instances, in bytes: an estimate.
     pub(crate) bytes: u64,
@@ -30,7 +30,7 @@ pub(crate) type Aged = (u64, Arc<str>);
 pub(crate) type Due = (u64, Arc<str>, Arc<str>);
 
 impl Agenda {
-    /// The indexes of all instances after a restart. This is quicker than to add one after the other.
+    /// Builds the indexes of all instances after a restart. This is faster than adding the instances one by one.
     pub(crate) fn of<'a>(
         instances: impl Iterator<Item = (&'a Definition, &'a Arc<str>, &'a Instance)>,
     ) -> Agenda {
@@ -64,7 +64,7 @@ impl Agenda {
         self.due.extend(instance.deadline_ms.map(|at_ms| (at_ms, Arc::clone(id), machine)));
     }
 
-    /// Removes an instance as it was added.
+    /// Removes an instance from the indexes. The instance must not have changed since it was added.
     pub(crate) fn remove(&mut self, definition: &Definition, id: &Arc<str>, instance: &Instance) {
         let machine = definition.shared_name();
         self.bytes -= instance.size();
@@ -84,23 +84,23 @@ impl Agenda {
         }
     }
 
-    /// The number of instances that the limit of a state counts for this value.
+    /// The number of instances in `state` whose `limit.per` field has the value `group`.
     pub(crate) fn crowd(&self, definition: &Definition, state: &str, group: &Data) -> u64 {
         let place = (definition.shared_name(), state.to_owned(), group.clone());
         self.crowds.get(&place).copied().unwrap_or(0)
     }
 
-    /// The next timeout.
+    /// The earliest deadline of all instances.
     pub(crate) fn next_due(&self) -> Option<&Due> {
         self.due.first()
     }
 
-    /// Forgets a machine without instances.
+    /// Removes the empty indexes of a deleted machine.
     pub(crate) fn forget(&mut self, machine: &str) {
         self.aged.retain(|(name, ..), _| **name != *machine);
     }
 
-    /// The instance that has been in one of these states for the longest time, among those after this one.
+    /// The instance that has been in one of `states` for the longest time. With `after`, the search continues after that instance.
     pub(crate) fn oldest(
         &self,
         machine: &Arc<str>,

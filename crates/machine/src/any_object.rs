@@ -1,6 +1,6 @@
 //! Checks that a text is a JSON object, without building the object.
 //!
-//! It parses every value, so that the same library can read the text later: numbers are in range, and there are at most 128 levels of nesting.
+//! Every value is parsed, to ensure that `serde_json` can read the text later: numbers are in range, and the nesting is at most 128 levels.
 
 use std::fmt;
 

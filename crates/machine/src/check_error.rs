@@ -1,22 +1,22 @@
-//! The fault of an invalid command, and the check of a size limit.
+//! The error for an invalid command, and the check of a size limit.
 
-/// The fault of an invalid command.
+/// The reason why a command is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CheckError {
     /// A name, an id or the data is invalid (HTTP 400).
     #[error("{detail}")]
     Malformed {
-        /// The fault, as a message.
+        /// The error message.
         detail: String,
     },
     /// The command is too large (HTTP 413).
     #[error("{what} has {bytes} bytes, the limit is {bytes_max}")]
     TooLarge {
-        /// The part of the command.
+        /// The name of the command's part that is too large.
         what: &'static str,
-        /// The size of this part.
+        /// The size of the part that is too large, in bytes.
         bytes: usize,
-        /// The limit.
+        /// The maximum size, in bytes.
         bytes_max: usize,
     },
 }

@@ -20,10 +20,10 @@ use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_bytes};
 pub const DATA_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of a definition in canonical form, in bytes.
 pub const DEFINITION_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum number of steps.
+/// The maximum number of steps in a transaction.
 pub const TRANSACTION_STEPS_MAX: usize = 128;
 
-/// A cursor has a time and an id.
+/// The maximum size of a migration cursor, in bytes. The cursor consists of a timestamp and an instance id.
 const CURSOR_BYTES_MAX: usize = ID_BYTES_MAX + 32;
 
 /// A change of the registry.
@@ -42,7 +42,7 @@ pub enum Command {
         machine: String,
         /// The instance's id.
         id: String,
-        /// The values of its context that differ from the defaults: a JSON object of at most [`DATA_BYTES_MAX`] bytes. It needs the feature level
+        /// The context values that differ from the defaults: a JSON object of at most [`DATA_BYTES_MAX`] bytes. It needs the feature level
         /// [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
         context: Option<String>,
     },
@@ -50,10 +50,10 @@ pub enum Command {
     Propose(Proposal),
     /// Proposes a transition with a signature. The cluster must have the same feature level as for `Access`.
     Signed(SignedProposal),
-    /// Moves the oldest instance of a state. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// Proposes an event to the oldest instance in a state. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Take(Take),
-    /// Creations and proposals, all or none: at most [`TRANSACTION_STEPS_MAX`](crate::TRANSACTION_STEPS_MAX) and 1 MiB. It needs the feature level
-    /// [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// Applies several creations and proposals atomically: at most [`TRANSACTION_STEPS_MAX`](crate::TRANSACTION_STEPS_MAX) steps and 1 MiB. It needs
+    /// the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Transact(Vec<Command>),
     /// Deletes an instance with its history. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Delete {
@@ -61,7 +61,7 @@ pub enum Command {
         machine: String,
         /// The instance's id.
         id: String,
-        /// Whether to delete it also if its state is not final.
+        /// Whether to delete the instance even if its state is not final.
         force: bool,
     },
     /// Deletes a machine without instances, with all its versions. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
@@ -73,16 +73,16 @@ pub enum Command {
     Migrate {
         /// The machine's name.
         machine: String,
-        /// The end of the previous command; see [`Migrated::next`](crate::Migrated::next).
+        /// The cursor at which the previous `Migrate` command stopped; see [`Migrated::next`](crate::Migrated::next).
         after: Option<String>,
     },
     /// Changes the table of principals. The cluster must have the feature level [`PRINCIPALS_LEVEL`](crate::PRINCIPALS_LEVEL).
     Access(AccessChange),
-    /// Changes a hook. It needs the feature level [`FEED_LEVEL`](crate::FEED_LEVEL).
+    /// Changes a webhook. It needs the feature level [`FEED_LEVEL`](crate::FEED_LEVEL).
     Hook {
         /// The name of the hook.
         name: String,
-        /// The change.
+        /// The change to apply to the hook.
         change: HookChange,
     },
 }
@@ -92,15 +92,15 @@ pub enum Command {
 pub struct Take {
     /// The machine's name.
     pub machine: String,
-    /// The state.
+    /// The state from which an instance is taken.
     pub state: String,
-    /// The event.
+    /// The event to propose to the instance.
     pub event: String,
-    /// A condition on the instance.
+    /// An expression that the instance must satisfy.
     pub condition: Option<String>,
-    /// As in a [`Proposal`].
+    /// The data of the event: a JSON object, as in a [`Proposal`].
     pub data: Option<String>,
-    /// As in a [`Proposal`].
+    /// The roles that the caller has for the machine, as in a [`Proposal`].
     pub roles: Option<Vec<String>>,
 }
 
@@ -117,19 +117,19 @@ pub struct Proposal {
     pub data: Option<String>,
     /// The expected state of the instance. If it differs, the proposal is rejected with `conflict`.
     pub expect: Expect,
-    /// The roles that the caller has for this machine. `None` if callers are not identified: then each has every role. Roles need the feature level
-    /// [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// The roles that the caller has for this machine. `None` if callers are not authenticated: then every caller has every role. Roles need the
+    /// feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     pub roles: Option<Vec<String>>,
 }
 
 /// The event or the target state of a proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wish {
-    /// An event.
+    /// The name of the proposed event.
     Event(String),
     /// A target state. The registry takes the first event, in byte order, that leads there from the current state.
     State(String),
-    /// A target state that the instance gets whatever its definition says. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// A target state that is set even if no transition leads there. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Force(String),
 }
 
@@ -138,7 +138,7 @@ impl Command {
     /// invalid command does not reach the log. The registry runs it again at apply.
     ///
     /// # Errors
-    /// The first fault.
+    /// The first check that fails.
     pub fn check(&self) -> Result<(), CheckError> {
         match self {
             Command::Define { canonical_json, .. } => {
@@ -168,7 +168,7 @@ impl Command {
 }
 
 impl Command {
-    /// The feature level that the cluster needs for this command. The other commands check it themselves, because their answers differ.
+    /// The feature level that the cluster needs for this command. Returns 1 for `Define`, `Signed` and `Access`: their handlers check the level.
     pub(crate) fn level(&self) -> u16 {
         let is_new = match self {
             Command::Create { context, .. } => context.is_some(),
@@ -197,8 +197,8 @@ impl Take {
 }
 
 impl Proposal {
-    /// The proposal in a request to an instance. `None` if it names both an event and a target state, or neither, or if it forces an event or brings data for
-    /// a forced state.
+    /// Builds a proposal from the body of a request. `None` if the body names both an event and a target state, or neither, or if it combines `force`
+    /// with an event or with data.
     pub fn read(machine: String, id: String, propose: Propose) -> Option<Proposal> {
         let Propose { event, to, force, data, expect } = propose;
         let (wish, data) = match (event, to, force) {
@@ -418,7 +418,7 @@ impl Codec for Command {
     }
 }
 
-/// Several values, each with its length.
+/// Encodes several values, each with a length prefix.
 pub(crate) fn encode_all<T: Codec>(values: &[T]) -> Vec<u8> {
     let (mut all, mut one) = (Vec::new(), Vec::new());
     for value in values {
@@ -429,7 +429,7 @@ pub(crate) fn encode_all<T: Codec>(values: &[T]) -> Vec<u8> {
     all
 }
 
-/// Reads the values of [`encode_all`]. One of the kind `outer` is refused, so that hostile bytes cannot make this function call itself without end.
+/// Reads the output of [`encode_all`]. Refuses a nested value of the kind `outer`, so that hostile input cannot cause unbounded recursion.
 pub(crate) fn decode_all<T: Codec>(mut rest: &[u8], outer: u8) -> Result<Vec<T>, DecodeError> {
     let mut values = Vec::new();
     while !rest.is_empty() {
@@ -442,7 +442,7 @@ pub(crate) fn decode_all<T: Codec>(mut rest: &[u8], outer: u8) -> Result<Vec<T>,
     Ok(values)
 }
 
-/// Field 8: the roles of the caller.
+/// Writes the roles of the caller as field 8.
 fn put_roles(writer: &mut Writer<'_>, roles: Option<&Vec<String>>) {
     if let Some(roles) = roles {
         writer.text(8, &roles.join(","));

@@ -1,4 +1,4 @@
-//! The condition of a list or of a take: an expression about the context, for instances of several versions.
+//! The `where` expression that filters instances in a list query or a `Take` command. It is parsed once for each version of the machine.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,19 @@ use crate::instance::Instance;
 use crate::machine::Machine;
 use crate::parse_expression::Names;
 
-/// The text of a condition, with its form for each version that was met.
+/// A filter expression for instances: its text, and a cache of its parsed form for each version of the machine.
 pub(crate) struct Condition<'a> {
     text: Option<&'a str>,
-    /// `None`: the fields of the version do not fit the text.
+    /// The parsed expression, by version of the machine. `None`: the expression is invalid for the context fields of that version.
     versions: BTreeMap<u64, Option<Expression>>,
     now_ms: u64,
 }
 
 impl<'a> Condition<'a> {
-    /// Checks the text for the newest version. If it fits only an older version that still has instances, it is valid too.
+    /// Parses a condition. It must be valid for the newest version of the machine, or for an older version that still has instances.
     ///
     /// # Errors
-    /// The fault with its place.
+    /// A message with the error and its position in the text.
     pub(crate) fn new(
         text: Option<&'a str>,
         machine: &Machine,
@@ -41,7 +41,7 @@ impl<'a> Condition<'a> {
         Ok(Condition { text, versions, now_ms })
     }
 
-    /// Whether the instance fulfils the condition. One for which the expression has no value does not.
+    /// Whether the instance satisfies the condition. False if the expression cannot be evaluated for the instance.
     pub(crate) fn holds(
         &mut self,
         definition: &Definition,

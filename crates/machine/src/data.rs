@@ -6,7 +6,7 @@ use quorate_replica::state_machine::DecodeError;
 
 use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
 
-/// A value.
+/// The value of a context field, a payload field or an expression.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Data {
     /// The value of an optional field that is not set.
@@ -47,7 +47,7 @@ impl Type {
         }
     }
 
-    /// The type of a list of such values.
+    /// The type of a list whose items have this type. `None` for null and for lists.
     pub(crate) fn list(self) -> Option<Type> {
         match self {
             Type::Bool => Some(Type::Bools),
@@ -68,7 +68,7 @@ impl Type {
         }
     }
 
-    /// The type that both have, if values of both may stand in the same place.
+    /// The type that is compatible with both `self` and `other`, if there is one. The empty list is compatible with every list type.
     pub(crate) fn common(self, other: Type) -> Option<Type> {
         match (self, other) {
             (one, other) if one == other => Some(one),
@@ -79,7 +79,7 @@ impl Type {
 }
 
 impl Data {
-    /// The type. A list without items is `Empty`.
+    /// The type of the value. A list without items has the type `Empty`.
     pub(crate) fn kind(&self) -> Type {
         match self {
             Data::Null => Type::Null,
@@ -90,7 +90,7 @@ impl Data {
         }
     }
 
-    /// The value in a JSON value. `None` for floats, objects, nested lists and lists of several types.
+    /// Converts a JSON value. `None` for floats, objects, nested lists and lists of several types.
     pub(crate) fn from_json(value: &serde_json::Value) -> Option<Data> {
         Some(match value {
             serde_json::Value::Null => Data::Null,
@@ -104,7 +104,7 @@ impl Data {
         })
     }
 
-    /// A list of these items, if they have one type.
+    /// Builds a list. `None` if the items have different types, or are null or lists.
     pub(crate) fn list(items: Vec<Data>) -> Option<Data> {
         let kind = items.first().map(Data::kind);
         let fits =

@@ -34,14 +34,14 @@ pub(crate) enum Reaction {
     Ignore,
 }
 
-/// A transition.
+/// A transition: its target state, its conditions and its assignments.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Transition {
     pub(crate) target: StateId,
     pub(crate) guard: Option<Arc<Expression>>,
-    /// The new values of fields of the context, by the number of the field.
+    /// The assignments: the position of a context field, and the expression for its new value.
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,
-    /// The caller needs one of these roles. Empty: none.
+    /// The caller needs one of these roles. If the list is empty, no role is needed.
     pub(crate) roles: Vec<String>,
     /// Whether the timeout starts again if the target is the present state.
     pub(crate) reenter: bool,
@@ -51,7 +51,7 @@ pub(crate) struct Transition {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{detail}")]
 pub struct InvalidDefinition {
-    /// The first fault.
+    /// The message of the first error in the text.
     pub detail: String,
 }
 
@@ -68,7 +68,7 @@ pub struct Definition {
     states: Vec<State>,
     /// The events in byte order.
     events: Vec<Arc<str>>,
-    /// The data of each instance, in byte order of the names.
+    /// The declared context fields, which hold the data of each instance, sorted by name.
     context: Vec<Field>,
     /// The declared payloads, by event.
     payloads: BTreeMap<u16, Vec<Field>>,
@@ -85,7 +85,7 @@ struct State {
     reactions: Vec<(u16, Reaction)>,
     limit: Option<Limit>,
     timeout: Option<TimeLimit>,
-    /// The transitions after the timeout.
+    /// The transitions that are tried when the timeout of the state expires.
     on_timeout: Vec<Transition>,
 }
 
@@ -229,18 +229,18 @@ impl Definition {
         self.payloads.get(&event).map(Vec::as_slice)
     }
 
-    /// The largest number of instances in a state. If only instances with the same value are counted together, also the value of this context.
+    /// The maximum number of instances in `state`, if there is a limit. For a limit with `per`, also returns the value of that field in `context`.
     pub(crate) fn limit(&self, state: StateId, context: &[Data]) -> Option<(u64, Option<Data>)> {
         let limit = self.get(state).limit.as_ref()?;
         Some((limit.max, limit.per.map(|field| context[field].clone())))
     }
 
-    /// How instances of an older version become instances of this one.
+    /// The rules for migrating instances of an older version to this version.
     pub(crate) fn migration(&self) -> Option<&Migration> {
         self.migration.as_ref()
     }
 
-    /// The time limit of a state, and the transitions after it.
+    /// The timeout of a state, and the transitions that are tried when it expires.
     pub(crate) fn timeout(&self, state: StateId) -> Option<(&TimeLimit, &[Transition])> {
         let state = self.get(state);
         Some((state.timeout.as_ref()?, &state.on_timeout))
@@ -255,7 +255,7 @@ impl Definition {
         Arc::clone(&self.name)
     }
 
-    /// The version, from 1.
+    /// The version of the definition, from 1.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -270,7 +270,7 @@ impl Definition {
         &self.canonical_json
     }
 
-    /// The description, if there is one.
+    /// The description of the machine, if there is one.
     pub fn description(&self) -> Option<&str> {
         self.description.as_deref()
     }
@@ -299,7 +299,7 @@ impl Definition {
     /// The name of a state.
     ///
     /// # Panics
-    /// If the state is not of this definition.
+    /// If the state does not belong to this definition.
     pub fn state_name(&self, state: StateId) -> &str {
         &self.get(state).name
     }
@@ -315,7 +315,7 @@ impl Definition {
     /// Whether the state is final.
     ///
     /// # Panics
-    /// If the state is not of this definition.
+    /// If the state does not belong to this definition.
     pub fn is_final(&self, state: StateId) -> bool {
         self.get(state).is_final
     }
@@ -335,7 +335,7 @@ impl Definition {
         &self.get(state).reactions
     }
 
-    /// The events that are the same in all states, with their effects.
+    /// The machine-wide events with their effects. They apply in each non-final state that does not handle the event itself.
     pub(crate) fn common_reactions(&self) -> &[(u16, Reaction)] {
         &self.common
     }
@@ -343,13 +343,13 @@ impl Definition {
     /// The events with a transition from this state, in byte order.
     ///
     /// # Panics
-    /// If the state is not of this definition.
+    /// If the state does not belong to this definition.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
         let goes = |(event, reaction)| matches!(reaction, &Reaction::Go(_)).then(|| self.event_name(event));
         self.reactions(state).filter_map(goes)
     }
 
-    /// The number of an event.
+    /// The number of the event with this name: its position in the sorted list of events.
     pub(crate) fn event(&self, name: &str) -> Option<u16> {
         self.events.binary_search_by(|event| (**event).cmp(name)).ok().map(place_u16)
     }
@@ -382,7 +382,7 @@ impl Definition {
     }
 }
 
-/// A position as `u16`. A definition has at most 1,024 states and 1,024 events.
+/// Converts the position of a state or an event to `u16`. A definition has at most 1,024 states and 1,024 events.
 fn place_u16(place: usize) -> u16 {
     u16::try_from(place).expect("validation bounds states and events far below 2^16")
 }

@@ -1,4 +1,4 @@
-//! Faults and warnings of a definition, with their places in the source.
+//! Faults and warnings of a definition, with their positions in the source.
 
 use std::fmt::Write as _;
 
@@ -25,18 +25,18 @@ pub enum Severity {
     Warning,
 }
 
-/// A fault or a warning.
+/// A fault (an error) or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Diagnostic {
     /// Fault or warning.
     pub severity: Severity,
-    /// The message.
+    /// The description of the fault or the warning.
     pub message: String,
-    /// How to correct it.
+    /// Advice on how to correct the definition.
     pub hint: Option<String>,
     /// The path of the key, as in `states.Running.on.stop`; empty for the whole document.
     pub path: String,
-    /// The place in the source.
+    /// The position in the source.
     pub span: Span,
     /// The first line of the span, from 1.
     pub line: usize,
@@ -45,8 +45,8 @@ pub struct Diagnostic {
 }
 
 impl Diagnostic {
-    /// The diagnostic as text: the message, the place, the source line with a caret under it, and the hint. It ends with a line break. `file` is the name of
-    /// the source, and `source` its text.
+    /// The diagnostic as text: the message, the position, the source line with a caret under it, and the hint. It ends with a line break. `file` is
+    /// the name of the source, and `source` its text.
     ///
     /// ```text
     /// error: unknown target "Runing"
@@ -157,8 +157,8 @@ impl Report {
         !self.faults.kept.is_empty()
     }
 
-    /// A "did you mean" hint for the next fault. If the fault will only be counted, there is no hint: to compare many thousand wrong names with all right names
-    /// would take minutes.
+    /// A "did you mean" hint for the next fault. `None` once `DIAGNOSTICS_MAX` faults were reported: comparing thousands of wrong names with all
+    /// valid names would take minutes.
     pub(crate) fn suggestion<'a>(
         &self,
         word: &str,
@@ -207,7 +207,7 @@ impl Findings {
     }
 }
 
-/// Converts rising byte positions into lines and columns in one pass over the source.
+/// Converts ascending byte positions into lines and columns in one pass over the source.
 struct Lines<'a> {
     source: &'a str,
     line: usize,

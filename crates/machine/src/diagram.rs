@@ -9,13 +9,13 @@ use crate::draft::TimeLimit;
 /// The number of instances in each state, by its name.
 pub type Counts = BTreeMap<String, u64>;
 
-/// An arrow.
+/// One transition, drawn as an arrow.
 struct Edge {
-    /// `None`: from every state that is not final and does not handle the event itself.
+    /// The source state. `None`: every state that is not final and does not handle the event itself.
     from: Option<StateId>,
     to: StateId,
     label: String,
-    /// What must hold, as in `if ctx.paid, for support`.
+    /// The guard and the required roles as text, as in `if ctx.paid, for support`.
     condition: String,
 }
 
@@ -46,7 +46,7 @@ pub fn text(definition: &Definition, counts: &Counts) -> String {
     out
 }
 
-/// Writes the transitions that start here.
+/// Writes the transitions that start in the state `from`.
 fn list(definition: &Definition, out: &mut String, edges: &[Edge], from: Option<StateId>) {
     let here: Vec<&Edge> = edges.iter().filter(|edge| edge.from == from).collect();
     let width = here.iter().map(|edge| edge.label.chars().count()).max().unwrap_or(0);
@@ -74,7 +74,7 @@ pub fn mermaid(definition: &Definition, counts: &Counts) -> String {
     for Edge { from, to, label, condition } in &edges {
         let from = from.map_or_else(|| "any".to_owned(), |from| format!("s{}", from.0));
         let label = if condition.is_empty() { label.clone() } else { format!("{label} {condition}") };
-        // These characters have a meaning in Mermaid.
+        // Escape the characters that have a special meaning in Mermaid.
         let escaped = |letter| match letter {
             '#' | ';' | ':' => format!("#{};", u32::from(letter)),
             other => other.to_string(),
@@ -88,7 +88,7 @@ pub fn mermaid(definition: &Definition, counts: &Counts) -> String {
     out
 }
 
-/// A picture with the states in columns, by the number of steps from the initial state. Many arrows would lie on top of each other, so then it is a table.
+/// Draws the states in columns, by their distance from the initial state. If there are too many arrows to read, draws a table instead.
 pub fn svg(definition: &Definition, counts: &Counts) -> String {
     let edges = edges(definition);
     let joined = joined(&edges);
@@ -100,7 +100,7 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
         }
     };
     let labels = definition.states().map(label).collect::<Vec<_>>();
-    // The width of the longest name, with some room on both sides.
+    // A box is as wide as the longest label, plus padding on both sides.
     let longest = labels.iter().map(|label| label.chars().count()).max().unwrap_or_default();
     let box_width = (longest * LETTER + 30).max(WIDTH_MIN);
     let mut notes = Vec::new();
@@ -124,7 +124,7 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
     )
 }
 
-/// A table: from the state of the row one may get to the state of the column. Returns the content, its width and its height.
+/// Draws a table with a dot where a transition leads from the row's state to the column's state. Returns the SVG, its width and its height.
 fn matrix(
     labels: &[String],
     joined: &BTreeMap<(u16, u16), String>,
@@ -181,8 +181,8 @@ fn graph(
             places.insert(state.0, (MARGIN + column * column_width, top + row * ROW));
         }
     }
-    // No arrow runs through a state. Those in one column bend beside it. Those that lead back run between the columns and below all states, each on its own
-    // line.
+    // No arrow crosses the box of a state. Arrows within one column curve beside the column. Backward arrows run between the columns and below all
+    // states, each on its own line.
     let (mut arrows, mut back) = (String::new(), 0);
     for ((from, to), label) in joined {
         let ((x1, y1), (x2, y2)) = (places[from], places[to]);
@@ -234,24 +234,24 @@ fn graph(
 }
 
 const MARGIN: usize = 64;
-/// The smallest width of a state.
+/// The minimum width of a state's box, in pixels.
 const WIDTH_MIN: usize = 150;
 const HEIGHT: usize = 40;
-/// The width of a letter, with some reserve.
+/// A generous estimate of the width of a letter, in pixels.
 const LETTER: usize = 8;
 /// The space between two columns.
 const SPACE: usize = 150;
-/// More arrows are shown as a table.
+/// A machine with more arrows than this is drawn as a table.
 const ARROWS_LEN_MAX: usize = 30;
 const CELL: usize = 26;
 const ROW: usize = 80;
-/// The distance of the arrows that lead back, below the states.
+/// The vertical spacing of backward arrows, which run below the states, in pixels.
 const LINE: usize = 28;
-/// Their distance between the columns.
+/// The horizontal spacing of backward arrows between two columns, in pixels.
 const GAP: usize = 9;
-/// How many of them have a place of their own between two columns.
+/// The number of backward arrows that fit side by side between two columns.
 const GAPS: usize = 5;
-/// How far an arrow in one column goes aside.
+/// How far an arrow between two states of the same column curves to the side, in pixels.
 const BEND: usize = 60;
 const STYLE: &str = "svg{font:13px system-ui,sans-serif;color:#1c2733;background:#fff}\
 text{fill:currentColor;text-anchor:middle}rect{fill:#e8f0fb;stroke:#3d6fb4;stroke-width:1.5}.end rect{fill:#eef0f2;stroke:#6a7683}\
@@ -260,7 +260,7 @@ text{fill:currentColor;text-anchor:middle}rect{fill:#e8f0fb;stroke:#3d6fb4;strok
 .cell{fill:none;stroke:#6a7683;stroke-opacity:.35}circle{fill:#3d6fb4}\
 @media(prefers-color-scheme:dark){svg{color:#e4e9ef;background:#14191f}rect{fill:#1d3350;stroke:#6fa1e6}.end rect{fill:#262d35}.arrows text{stroke:#14191f}}";
 
-/// The arrows between two states with their labels together.
+/// Merges the arrows with the same source and target into one arrow, and joins their labels.
 fn joined(edges: &[Edge]) -> BTreeMap<(u16, u16), String> {
     let mut joined: BTreeMap<(u16, u16), String> = BTreeMap::new();
     for edge in edges {
@@ -278,7 +278,7 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// All transitions.
+/// One arrow for each transition of the definition.
 fn edges(definition: &Definition) -> Vec<Edge> {
     let edge = |from, label: &str, transition: &Transition| {
         let guard = transition.guard.iter().map(|guard| format!("if {}", guard.text));
@@ -308,7 +308,7 @@ fn edges(definition: &Definition) -> Vec<Edge> {
     edges
 }
 
-/// A duration as in a definition.
+/// Formats a duration in the syntax of a definition, as in `1h30m`.
 fn time(mut left_ms: u64) -> String {
     let mut text = String::new();
     for (unit, unit_ms) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)] {

@@ -1,4 +1,4 @@
-//! A definition between its source and its canonical form. It has all parts of the source in a normalised form, with names as text.
+//! The intermediate form of a definition, between source text and canonical form. It is normalised, but still refers to states by name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::value::{Item, Value, member};
 /// The events of a state with their effects.
 pub(crate) type Reactions = Vec<(String, DraftReaction)>;
 
-/// A whole definition.
+/// A parsed and normalised definition, from which a `Definition` is built.
 #[derive(Clone, Debug)]
 pub(crate) struct Draft {
     pub(crate) machine: String,
@@ -19,17 +19,17 @@ pub(crate) struct Draft {
     pub(crate) description: Option<String>,
     pub(crate) tags: Vec<String>,
     pub(crate) meta: Option<Value>,
-    /// The data of each instance.
+    /// The declared context fields, which hold the data of each instance.
     pub(crate) context: Vec<Field>,
     /// The declared payloads, by event.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
-    /// The common transitions.
+    /// The machine-wide transitions, for states that do not handle the event themselves.
     pub(crate) on: Reactions,
     pub(crate) states: Vec<DraftState>,
     pub(crate) migration: Option<Migration>,
 }
 
-/// One state.
+/// A parsed state with its transitions, its limit and its timeout.
 #[derive(Clone, Debug)]
 pub(crate) struct DraftState {
     pub(crate) name: String,
@@ -39,7 +39,7 @@ pub(crate) struct DraftState {
     pub(crate) meta: Option<Value>,
     pub(crate) on: Reactions,
     pub(crate) limit: Option<Limit>,
-    /// In a final state the time after which the instance is deleted.
+    /// The timeout of the state. In a final state, the instance is deleted after this time.
     pub(crate) timeout: Option<Timeout>,
     /// The transitions after the timeout. Invariant: empty without a timeout; otherwise the last one has no guard.
     pub(crate) on_timeout: Vec<DraftTransition>,
@@ -53,12 +53,12 @@ pub(crate) enum DraftReaction {
     Go(Vec<DraftTransition>),
 }
 
-/// One transition.
+/// A parsed transition. Its target is still a name.
 #[derive(Clone, Debug)]
 pub(crate) struct DraftTransition {
     pub(crate) target: String,
     pub(crate) guard: Option<Arc<Expression>>,
-    /// The new values of fields of the context, by the number of the field.
+    /// The assignments: the position of a context field, and the expression for its new value.
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,
     pub(crate) roles: Vec<String>,
     pub(crate) reenter: bool,
@@ -81,19 +81,19 @@ pub(crate) struct Timeout {
     pub(crate) limit: TimeLimit,
 }
 
-/// A time limit.
+/// The duration of a state's timeout.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum TimeLimit {
-    /// In milliseconds.
+    /// A constant duration, in milliseconds.
     Fixed(u64),
-    /// An expression gives the milliseconds.
+    /// An expression that computes the duration in milliseconds.
     Computed(Arc<Expression>),
 }
 
-/// How the instances of an older version become instances of this one.
+/// The rules for migrating instances of an older version of the machine to this version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Migration {
-    /// The older version.
+    /// The version from which instances migrate.
     pub(crate) from: u64,
     /// The new names of states, by their old names. Other states keep their name.
     pub(crate) states: BTreeMap<String, String>,
@@ -101,7 +101,7 @@ pub(crate) struct Migration {
     pub(crate) context: Vec<Field>,
     /// All fields that the expressions can read: those of `context`, and those of this version.
     pub(crate) readable: Vec<Field>,
-    /// The new values of fields, by the number of the field.
+    /// The assignments: the position of a context field, and the expression for its new value.
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,
 }
 
@@ -152,7 +152,7 @@ impl DraftTransition {
         }
     }
 
-    /// Whether the transition is possible whatever the instance holds and whoever asks.
+    /// Whether the transition has no guard and needs no role.
     pub(crate) fn is_free(&self) -> bool {
         self.guard.is_none() && self.roles.is_empty()
     }
@@ -204,7 +204,7 @@ fn reactions<'a>(on: &Reactions, name: &impl Fn(usize) -> &'a str) -> Value {
     Value::Object(on.iter().map(|(event, what)| member(event, what.to_value(name))).collect())
 }
 
-/// One transition as an object, several as an array.
+/// Converts transitions to the normalised tree: a single transition becomes an object, several become an array.
 fn transitions<'a>(all: &[DraftTransition], name: &impl Fn(usize) -> &'a str) -> Value {
     match all {
         [only] => only.to_value(name),

@@ -11,13 +11,13 @@ use crate::parse_expression::{self, Mistake};
 pub(crate) const EXPRESSION_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of nested operations.
 pub(crate) const EXPRESSION_DEPTH_MAX: u32 = 32;
-/// The maximum cost of a proposal.
+/// The maximum evaluation cost of the expressions of one proposal; see `Meter`.
 const PROPOSAL_COST_MAX: usize = 10_000;
-/// The maximum cost of a command that decides about many instances.
+/// The maximum evaluation cost of a command that handles many instances; see `Meter`.
 pub(crate) const COMMAND_COST_MAX: usize = 100_000;
 
-/// The cost that is left for the expressions of a command: one for each operation, and one for each 64 bytes that it reads. All other commands wait while
-/// expressions are evaluated.
+/// The remaining budget for evaluating the expressions of a command. Each operation costs 1, plus 1 for each 64 bytes that it reads. The budget is
+/// limited because all other commands wait during the evaluation.
 #[derive(Debug)]
 pub struct Meter {
     max: usize,
@@ -25,7 +25,7 @@ pub struct Meter {
 }
 
 impl Default for Meter {
-    /// The cost of one proposal.
+    /// A meter with the evaluation budget of one proposal.
     fn default() -> Meter {
         Meter::new(PROPOSAL_COST_MAX)
     }
@@ -36,19 +36,19 @@ impl Meter {
         Meter { max: cost_max, left: Cell::new(cost_max) }
     }
 
-    /// A meter for one proposal of several. It counts here only with [`Meter::pay_for`].
+    /// A separate meter for one step of a larger command. Call [`Meter::pay_for`] afterwards to charge the step's cost to `self`.
     pub(crate) fn part(&self) -> Meter {
         Meter::new(PROPOSAL_COST_MAX.min(self.left.get()))
     }
 
-    /// Takes the cost. False if too little was left.
+    /// Subtracts `cost` from the budget. Returns false if the budget is used up.
     pub(crate) fn pay(&self, cost: usize) -> bool {
         let left = self.left.get();
         self.left.set(left.saturating_sub(cost));
         cost < left
     }
 
-    /// Takes the cost that another meter has counted.
+    /// Subtracts the cost that `other` has spent. Returns false if the budget is used up.
     pub(crate) fn pay_for(&self, other: &Meter) -> bool {
         self.pay(other.max - other.left.get())
     }
@@ -66,10 +66,10 @@ pub(crate) struct Expression {
     pub(crate) kind: Type,
 }
 
-/// An operation.
+/// A node of the syntax tree of an expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Node {
-    /// The byte of the text to which an error points.
+    /// The byte offset of the operation in the text of the expression, for error messages.
     pub(crate) at: usize,
     pub(crate) what: Operation,
 }
@@ -112,14 +112,14 @@ pub(crate) enum Binary {
     Multiply,
     Divide,
     Remainder,
-    /// `list[place]`.
+    /// Indexing into a list: `list[index]`.
     At,
     StartsWith,
     EndsWith,
     Contains,
 }
 
-/// What an expression can use.
+/// The variables that an expression can read, and its evaluation budget.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Scope<'a> {
     pub(crate) context: &'a [Data],
@@ -131,7 +131,7 @@ pub(crate) struct Scope<'a> {
     pub(crate) meter: &'a Meter,
 }
 
-/// The reason why an expression has no value. The log holds the number of a variant, so a new one stands at the end.
+/// The reason why the evaluation of an expression failed. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ExpressionFault {
     /// The result does not fit 64 bits.
@@ -143,7 +143,7 @@ pub enum ExpressionFault {
     /// An optional field is not set.
     #[error("an optional field is not set: ask for it with has()")]
     Null,
-    /// A list has no item at this place.
+    /// A list index is out of range.
     #[error("the list has no item at this place")]
     NoItem,
     /// A text or a list would be too long.
@@ -165,7 +165,7 @@ impl ExpressionFault {
     ];
 }
 
-/// An expression has no value, because of the operation at this byte of its text.
+/// A failed evaluation: the reason, and the byte offset of the failed operation in the text of the expression.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NoValue {
     pub(crate) at: usize,
@@ -173,13 +173,13 @@ pub(crate) struct NoValue {
 }
 
 impl Expression {
-    /// Reads an expression.
+    /// Parses an expression and checks its types.
     pub(crate) fn read(text: &str, names: parse_expression::Names<'_>) -> Result<Expression, Mistake> {
         let (root, kind) = parse_expression::parse(text, names)?;
         Ok(Expression { text: text.into(), root, kind })
     }
 
-    /// Whether the value is the same for every instance and is not true.
+    /// Whether the expression is constant and does not evaluate to true.
     pub(crate) fn is_never_true(&self) -> bool {
         fn is_fixed(node: &Node) -> bool {
             match &node.what {
@@ -205,12 +205,12 @@ impl Expression {
         is_fixed(&self.root) && self.value(&scope) != Ok(Data::Bool(true))
     }
 
-    /// Computes the value.
+    /// Evaluates the expression.
     pub(crate) fn value(&self, scope: &Scope<'_>) -> Result<Data, NoValue> {
         Evaluation { scope }.value(&self.root)
     }
 
-    /// Computes the value. It is null if the expression is an optional field that is not set.
+    /// Evaluates the expression. Returns null if the expression is an optional field that is not set.
     pub(crate) fn optional_value(&self, scope: &Scope<'_>) -> Result<Data, NoValue> {
         Evaluation { scope }.any_value(&self.root)
     }
@@ -350,5 +350,5 @@ impl Evaluation<'_> {
     }
 }
 
-/// So many bytes cost as much as an operation.
+/// Reading this number of bytes costs as much as one operation.
 const COST_BYTES: usize = 64;

@@ -1,5 +1,5 @@
-//! The feed: the newest events of all machines, in the order of the log. It is part of the replicated state and of its snapshots, so a reader can continue on
-//! any node and after any restart. Old events make room for new ones; a reader that needs them learns that they are gone.
+//! The feed: the newest changes of all machines as events, in log order. It is part of the replicated state and of snapshots, so a reader can
+//! continue on any node and after a restart. The oldest events are evicted when the feed is full; a reader that needs them gets an error.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use crate::instance::{Cause, Instance, Move, Stamp, put_stamp, record, take_stam
 use crate::levels::FEED_LEVEL;
 use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
 
-/// One event. A copy is cheap.
+/// One change of an instance or a machine, as the feed stores it. A clone is cheap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeedEvent {
     sub: u32,
-    /// The machine.
+    /// The name of the machine.
     pub machine: Arc<str>,
     /// The instance; empty if the event is about the machine itself.
     pub id: Arc<str>,
@@ -30,7 +30,7 @@ pub struct FeedEvent {
     stamp: Stamp,
 }
 
-/// The kinds of events. Snapshots have their numbers, so a new kind stands at the end.
+/// The kinds of events. Snapshots store kinds by number, so add new kinds at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Created,
@@ -52,32 +52,32 @@ const KINDS: [Kind; 7] = [
     Kind::Defined,
 ];
 
-/// A part of the feed.
+/// One page of events from the feed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeedPage {
-    /// The events that the reader wants, oldest first.
+    /// The events that match the reader's filter, oldest first.
     pub events: Vec<FeedEvent>,
-    /// The place up to which this page has looked. The next page starts there.
+    /// The position up to which the feed was scanned. The next page starts after it.
     pub through: Place,
 }
 
-/// See the comment of this file.
+/// A bounded queue of the newest changes of all machines, in log order. It is part of the replicated state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Feed {
-    /// The events, oldest first. A snapshot shares the chunks, and an event that comes later copies at most the last one. Invariant: no chunk is empty.
+    /// The events, oldest first. Snapshots share the chunks, so adding an event copies at most the last chunk. Invariant: no chunk is empty.
     pub(crate) chunks: VecDeque<Arc<Vec<FeedEvent>>>,
-    /// The number of events at the start of the first chunk that are gone.
+    /// The number of evicted events at the start of the first chunk.
     pub(crate) skipped: usize,
     /// The memory of the events, in bytes: an estimate.
     bytes: usize,
-    /// The place of the newest event that is gone. `None` as long as the cluster has no feed.
+    /// The position of the newest evicted event, or of the start of the feed. `None` as long as the cluster has no feed.
     pub(crate) gone: Option<Place>,
-    /// The time at which the feed began. It tells this cluster from one with the same name that was deleted.
+    /// The time at which the feed began. It distinguishes this cluster from a deleted cluster with the same name.
     pub(crate) birth_ms: u64,
 }
 
 impl Feed {
-    /// Starts the feed with the first entry that has its feature level.
+    /// Starts the feed at the first log entry whose feature level is at least `FEED_LEVEL`.
     pub(crate) fn begin(&mut self, context: &Context) {
         if self.gone.is_none() && context.level >= FEED_LEVEL {
             self.gone = Some(Place { index: context.entry.index.0, sub: 0 });
@@ -85,7 +85,7 @@ impl Feed {
         }
     }
 
-    /// The place of the newest event.
+    /// The position of the newest event.
     pub(crate) fn end(&self) -> Option<Place> {
         self.chunks.back().and_then(|chunk| chunk.last()).map(FeedEvent::place).or(self.gone)
     }
@@ -104,7 +104,7 @@ impl Feed {
         }
     }
 
-    /// Adds the last transition of an instance.
+    /// Adds an event for the last transition of an instance.
     pub(crate) fn tell_move(&mut self, definition: &Definition, id: &Arc<str>, instance: &Instance) {
         let Move { from, to, cause, version, stamp } = instance.last_move();
         if self.gone.is_none() || *cause == Cause::Timeout && planted::is(Bug::FeedForgetsTimeouts) {
@@ -130,7 +130,7 @@ impl Feed {
         });
     }
 
-    /// Adds the deletion of an instance.
+    /// Adds an event for the deletion of an instance.
     pub(crate) fn tell_deletion(
         &mut self,
         definition: &Definition,
@@ -142,7 +142,7 @@ impl Feed {
         self.tell(definition, Kind::Deleted, (Arc::clone(id), [None, from, None], instance.revision), stamp);
     }
 
-    /// Adds a new definition, or the deletion of a machine.
+    /// Adds an event for a new definition, or for the deletion of a machine.
     pub(crate) fn tell_machine(&mut self, definition: &Definition, kind: Kind, stamp: Stamp) {
         self.tell(definition, kind, ("".into(), [None, None, None], 0), stamp);
     }
@@ -160,7 +160,7 @@ impl Feed {
         }
     }
 
-    /// Removes the events after this place, because the transaction with them has failed.
+    /// Removes the events after the position `end`, to roll back a failed transaction.
     pub(crate) fn take_back(&mut self, end: Option<Place>) {
         while self.end() > end {
             let chunk = self.chunks.back_mut().expect("the end is that of the last event");
@@ -172,7 +172,7 @@ impl Feed {
         }
     }
 
-    /// Removes the oldest events until the others are within their limit.
+    /// Evicts the oldest events until the feed uses at most `bytes_max` bytes.
     pub(crate) fn keep_within(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
             let chunk = self.chunks.front().expect("only events take memory");
@@ -190,7 +190,7 @@ impl Feed {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.skipped)
     }
 
-    /// The events after this place.
+    /// The events after this position.
     pub(crate) fn after(&self, place: Place) -> impl Iterator<Item = &FeedEvent> {
         let first =
             self.chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
@@ -198,7 +198,7 @@ impl Feed {
         events.skip_while(move |event| event.place() <= place)
     }
 
-    /// Writes the place of the newest event that is gone, and all events. Returns nothing without a feed.
+    /// Encodes the feed as snapshot records: first a header, then all events. `None` if the cluster has no feed yet.
     pub(crate) fn encode(&self) -> Option<impl Iterator<Item = Vec<u8>>> {
         let gone = self.gone?;
         let mut first = Vec::new();
@@ -219,7 +219,7 @@ impl Feed {
         Some(std::iter::once(first).chain(parts))
     }
 
-    /// Reads one part that `encode` has written.
+    /// Reads one snapshot record that `encode` has written.
     pub(crate) fn restore(&mut self, mut part: &[u8]) -> Result<(), DecodeError> {
         let rest = &mut part;
         if self.gone.is_none() {
@@ -244,12 +244,12 @@ impl Feed {
 }
 
 impl FeedEvent {
-    /// The place of the event.
+    /// The position of the event in the feed.
     pub fn place(&self) -> Place {
         Place { index: self.stamp.index, sub: self.sub }
     }
 
-    /// Whether a reader with this filter wants the event.
+    /// Whether the event matches the filter.
     pub fn fits(&self, filter: &EventFilter) -> bool {
         let EventFilter { machine, id, state } = filter;
         let fits =
@@ -302,7 +302,7 @@ impl FeedEvent {
     }
 }
 
-/// The names in a part of a snapshot. Each is written once, and then as its number. 0: no name.
+/// The string table of one snapshot record. A name is written in full once, and later as its number. The number 0 means no name.
 #[derive(Default)]
 struct Names(Vec<Arc<str>>);
 
@@ -328,9 +328,9 @@ impl Names {
     }
 }
 
-/// The number of events in a chunk. To copy one takes some microseconds.
+/// The maximum number of events in a chunk. Copying a chunk takes a few microseconds.
 const CHUNK_LEN_MAX: usize = 256;
-/// One record of a snapshot has events until it is as large as this, in bytes.
+/// Events are added to a snapshot record until it reaches this size, in bytes.
 const PART_BYTES: usize = 64 << 10;
-/// The memory of an event without its texts.
+/// The estimated memory of an event without its strings, in bytes.
 const EVENT_BYTES: usize = 200;

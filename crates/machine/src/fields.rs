@@ -17,12 +17,12 @@ const LENGTH_MAX: i64 = 4_096;
 /// The maximum size of all values of an instance, in bytes. Lists can grow with each transition.
 const CONTEXT_BYTES_MAX: usize = 256 * 1024;
 
-/// A declared field.
+/// The declaration of a context field or a payload field: name, type, default and bounds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Field {
     pub(crate) name: String,
     pub(crate) kind: Type,
-    /// The value of a new instance, or of a payload without this field. Without a default the field must be given.
+    /// The value that is used if the caller omits the field. Without a default the field is required.
     pub(crate) default: Option<Data>,
     pub(crate) min: Option<i64>,
     pub(crate) max: Option<i64>,
@@ -30,16 +30,16 @@ pub(crate) struct Field {
     pub(crate) length_max: Option<i64>,
 }
 
-/// The reason why a value does not fit its field. The log holds the number of a variant, so a new one stands at the end.
+/// The reason why a value is invalid for its field. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FieldFault {
     /// The field is missing.
     #[error("is missing")]
     Missing,
-    /// There is no such field.
+    /// The definition does not declare the field.
     #[error("is not declared")]
     Unknown,
-    /// The value has another type.
+    /// The value has the wrong type.
     #[error("has another type than declared")]
     Type,
     /// The number is too small.
@@ -68,14 +68,14 @@ impl FieldFault {
     ];
 }
 
-/// A value that does not fit its field.
+/// The error for a value that violates the declaration of its field.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Misfit {
     /// The name of the field.
     pub field: String,
-    /// The fault.
+    /// The reason why the value is invalid.
     pub fault: FieldFault,
-    /// The declared type or limit. For an unknown field the most similar name.
+    /// For the error message: the declared type or limit, or, if the field is unknown, the most similar declared name.
     pub wanted: Option<String>,
 }
 
@@ -97,7 +97,7 @@ impl std::fmt::Display for Misfit {
 }
 
 impl Field {
-    /// The fault of a value, with what the field needs.
+    /// Builds the error for an invalid value, including the type or the limit that the field declares.
     pub(crate) fn misfit(&self, fault: FieldFault) -> Misfit {
         let digits = |limit: i64| limit.to_string();
         let wanted = match fault {
@@ -110,7 +110,7 @@ impl Field {
         Misfit { field: self.name.clone(), fault, wanted }
     }
 
-    /// Checks a value.
+    /// Checks a value against the type and the bounds of the field.
     pub(crate) fn check(&self, value: &Data) -> Result<(), FieldFault> {
         let (kind, length_max) = (value.kind(), self.length_max.unwrap_or(LENGTH_MAX));
         let is_optional = self.default == Some(Data::Null);
@@ -129,7 +129,7 @@ impl Field {
         }
     }
 
-    /// The normalised form.
+    /// The declaration of the field in normalised form.
     fn to_value(&self) -> Value {
         let (kind, items) = match self.kind.item() {
             Some(item) => ("list", Some(item.name())),
@@ -154,7 +154,7 @@ pub(crate) fn to_value(fields: &[Field]) -> Value {
     Value::Object(fields.iter().map(|field| member(&field.name, field.to_value())).collect())
 }
 
-/// The values of the fields in a JSON object, or the first fault.
+/// Reads the values of `fields` from a JSON object and fills in defaults. Fails at the first unknown, missing or invalid field.
 pub(crate) fn read_values(
     fields: &[Field],
     object: &Map<String, serde_json::Value>,
@@ -177,7 +177,7 @@ pub(crate) fn read_values(
     check_size(fields, &values).map_or(Ok(values), Err)
 }
 
-/// The fault if all values together are too large.
+/// Returns an error that names the largest field if all values together exceed `CONTEXT_BYTES_MAX`.
 pub(crate) fn check_size(fields: &[Field], values: &[Data]) -> Option<Misfit> {
     let is_large = bytes(values) > CONTEXT_BYTES_MAX;
     let (largest, _) =
@@ -190,7 +190,7 @@ pub(crate) fn bytes(values: &[Data]) -> usize {
     values.iter().map(Data::bytes).sum()
 }
 
-/// The longest name of an unknown field in a message.
+/// In error messages, the name of an unknown field is cut to this number of characters.
 const NAME_CHARS_MAX: usize = 64;
 
 /// The values as a JSON object. Optional fields that are not set are left out.
@@ -199,7 +199,7 @@ pub(crate) fn to_json(fields: &[Field], values: &[Data]) -> Map<String, serde_js
     set.map(|(field, value)| (field.name.clone(), value.to_json())).collect()
 }
 
-/// Reads the fields under this key, in byte order of their names.
+/// Reads the field declarations in `found`, and sorts them by name.
 pub(crate) fn read(found: &Member, path: &str, report: &mut Report) -> Vec<Field> {
     let Some(members) = object(&found.item, path, report) else { return Vec::new() };
     if members.len() > FIELDS_MAX {
@@ -272,7 +272,7 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
     Some(field)
 }
 
-/// Reads `default` or `optional`.
+/// Reads the keys `default` and `optional` of a field declaration.
 fn default(members: &[Member], path: &str, field: &mut Field, report: &mut Report) {
     let optional = find(members, "optional").is_some_and(|found| found.item.value == Value::Bool(true));
     if let Some(found) = find(members, "default") {
@@ -325,7 +325,7 @@ fn kind(members: &[Member], written: &Member, path: &str, report: &mut Report) -
 
 const TYPES: &str = "the types are \"string\", \"int\", \"bool\" and \"list\"";
 
-/// The value in the source of a definition.
+/// Converts a value from the source of a definition into `Data`. `None` if no field can hold the value.
 fn data_of(value: &Value) -> Option<Data> {
     match value {
         Value::Bool(value) => Some(Data::Bool(*value)),

@@ -18,7 +18,7 @@ use crate::reason::{Reason, ValueOf};
 use crate::suggest::did_you_mean;
 use crate::transitions::TIMEOUT_MS_MAX;
 
-/// An instance, and the caller of the proposal.
+/// The inputs for deciding a proposal: the instance, the caller and the time.
 #[derive(Copy, Clone, Debug)]
 pub struct Subject<'a> {
     pub(crate) id: &'a str,
@@ -30,11 +30,11 @@ pub struct Subject<'a> {
     pub(crate) roles: Option<&'a [String]>,
     pub(crate) now_ms: u64,
     pub(crate) meter: &'a Meter,
-    /// The other instances, for the limits of states.
+    /// The other instances of the machine, needed to check a state's limit on its number of instances.
     pub(crate) others: Option<Others<'a>>,
 }
 
-/// The other instances of a machine.
+/// Access to all instances of a machine, to check a state's limit on its number of instances.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Others<'a> {
     pub(crate) machine: &'a Machine,
@@ -42,7 +42,7 @@ pub(crate) struct Others<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// An instance at the time of an entry.
+    /// Builds the subject for an instance, with the actor and the timestamp of the log entry that is being applied.
     pub(crate) fn of(
         id: &'a str,
         instance: &'a Instance,
@@ -67,11 +67,11 @@ impl<'a> Subject<'a> {
 /// The effect of a proposal on an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// A transition.
+    /// The instance makes a transition.
     Go {
-        /// The number of the event in the definition. `None`: someone forces the instance into the state.
+        /// The number of the event in the definition. `None`: an operator forces the instance into the state.
         event: Option<u16>,
-        /// The state after, with its context and its timeout.
+        /// The new state, context and deadline of the instance.
         step: Step,
     },
     /// The state ignores the event.
@@ -81,15 +81,15 @@ pub enum Decision {
     },
     /// The proposal is rejected.
     Reject {
-        /// The reason.
+        /// The reason for the rejection.
         reason: Reason,
     },
 }
 
-/// Decides about a proposal. `data`: the JSON object of the caller.
+/// Decides the effect of a proposal. `data`: the JSON object of the caller.
 ///
-/// The order of the checks determines the reason of a rejection. The caller's expectation comes first: a caller with outdated data must learn that. Then
-/// come unknown events, which are a mistake in every state. The checks that depend on the state come last: payload, roles, guard, and the new context.
+/// The order of the checks determines the reason for a rejection. The caller's expectation comes first: a caller with outdated data must learn that.
+/// Then come unknown events, which are an error in every state. Checks that depend on the state come last: payload, roles, guard, new context.
 pub fn fire(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -138,7 +138,7 @@ fn fire_event(
     }
 }
 
-/// The first event, in byte order, that leads to the wanted state now. If none does, the reason is that of the first event that could.
+/// Fires the first event, in byte order, that now leads to the state `name`. If all candidate events fail, returns the first failure.
 fn fire_to(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -154,7 +154,7 @@ fn fire_to(
         }
         match choose(definition, subject, event, all, data) {
             Ok(step) if step.to == to => return Ok(Decision::Go { event: Some(event), step }),
-            // Now the event leads elsewhere: the reason is that of the transition that leads here.
+            // The event would now lead to another state. Report why its transition to the requested state is not possible.
             Ok(_) => {
                 let here = all.iter().filter(|transition| transition.target == to).cloned();
                 let here = choose(definition, subject, event, &here.collect::<Vec<_>>(), data);
@@ -175,7 +175,7 @@ fn fire_to(
     }))
 }
 
-/// Sets the state, whatever the definition says about the way there. The context and the limits of states do not matter.
+/// Sets the state even if no transition leads there. The context is unchanged, and the state's limit is not checked.
 fn force(definition: &Definition, subject: &Subject<'_>, name: &str) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| unknown_state(definition, name))?;
     let deadline_ms = deadline_or_now(definition, &Subject { state: to, ..*subject });
@@ -183,14 +183,14 @@ fn force(definition: &Definition, subject: &Subject<'_>, name: &str) -> Result<D
     Ok(Decision::Go { event: None, step })
 }
 
-/// The reason for a state that the definition does not have.
+/// The rejection for an unknown state name, with a "did you mean" suggestion.
 pub(crate) fn unknown_state(definition: &Definition, name: &str) -> Reason {
     let names = definition.states().map(|state| definition.state_name(state));
     let close = did_you_mean(name, names.take(SUGGESTIONS_FROM_MAX)).map(str::to_owned);
     Reason::UnknownState { to: name.to_owned(), close }
 }
 
-/// Takes the first transition that the roles and the guards permit. If there is none, the reason is that of the first one.
+/// Takes the first transition that the roles and the guards permit. If there is none, returns why the first transition was refused.
 fn choose(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -214,7 +214,7 @@ fn choose(
                     Err(reason) => failure.get_or_insert(reason),
                 }
             }
-            // Another transition must not be taken only because there was no time to look at this one.
+            // The evaluation budget is used up. Do not try the next transition, because the current one might have been permitted.
             Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
             Err(reason) => failure.get_or_insert(reason),
         };
@@ -222,7 +222,7 @@ fn choose(
     Err(failure.expect("an event has at least one transition"))
 }
 
-/// The reason why none of these transitions is possible for this caller with this data, in any instance.
+/// Returns a rejection that would apply to every instance: the payload is invalid, or the caller's roles permit none of the transitions.
 pub(crate) fn never(
     definition: &Definition,
     event: u16,
@@ -288,13 +288,13 @@ fn permit(
 /// Whether the limit of the next state permits one more instance.
 fn has_room(definition: &Definition, subject: &Subject<'_>, step: &Step) -> Result<(), Reason> {
     let context = step.context.as_deref().unwrap_or(subject.context);
-    // An instance that stays in its state and its group is counted already.
+    // If the instance keeps its state and its `limit.per` value, the limit counts it already.
     let stays = step.to == subject.state
         && definition.limit(step.to, context) == definition.limit(subject.state, subject.context);
     if stays { Ok(()) } else { admit(definition, &Subject { state: step.to, context, ..*subject }) }
 }
 
-/// Whether the limit of the subject's state permits it as one more instance.
+/// Checks that one more instance does not exceed the limit of the subject's state.
 pub(crate) fn admit(definition: &Definition, subject: &Subject<'_>) -> Result<(), Reason> {
     let Some((max, group)) = definition.limit(subject.state, subject.context) else { return Ok(()) };
     let Some(Others { machine, agenda }) = subject.others else { return Ok(()) };
@@ -310,7 +310,7 @@ pub(crate) fn admit(definition: &Definition, subject: &Subject<'_>) -> Result<()
     Err(Reason::Crowded { state: state.to_owned(), max, group })
 }
 
-/// Computes the context after a transition; `None` if it stays. The assignments read the old context.
+/// Computes the context after a transition; `None` if the transition has no assignments. The assignments read the old context.
 fn assign(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -331,7 +331,7 @@ fn assign(
     check_size(definition.context(), &context).map_or(Ok(Some(context)), |misfit| Err(invalid(misfit)))
 }
 
-/// Computes the deadline after a transition. The timeout reads the new context.
+/// Computes the deadline after a transition. A timeout expression is evaluated with the new context.
 fn enter(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -348,7 +348,7 @@ fn enter(
     Ok(Step { to, context, deadline })
 }
 
-/// The time at which an instance that enters its state must leave it.
+/// The time at which the timeout expires for an instance that enters its state now. `None` if the state has no timeout.
 pub(crate) fn deadline(definition: &Definition, subject: &Subject<'_>) -> Result<Option<u64>, Reason> {
     let limit_ms = match definition.timeout(subject.state) {
         None => return Ok(None),
@@ -366,12 +366,13 @@ pub(crate) fn deadline(definition: &Definition, subject: &Subject<'_>) -> Result
     Ok(Some(subject.now_ms.saturating_add(limit_ms)))
 }
 
-/// The same for an instance that enters its state in any case. If the time limit has no value, it ends at once: otherwise the instance could stay for ever.
+/// Like `deadline`, but never fails: if the timeout expression fails, the timeout expires at once, so that the instance cannot stay forever.
 pub(crate) fn deadline_or_now(definition: &Definition, subject: &Subject<'_>) -> Option<u64> {
     deadline(definition, subject).unwrap_or(Some(subject.now_ms.saturating_add(1)))
 }
 
-/// The transition after the timeout of the present state. It always moves the instance: if the new context is invalid, the old one stays. `None` if the state is final: then the instance is deleted.
+/// Chooses the transition after the timeout of the current state. If the assignments fail, the instance moves with its old context. `None` if the
+/// state is final: then the instance is deleted.
 pub(crate) fn time_out(definition: &Definition, subject: &Subject<'_>) -> Option<Step> {
     let (_, all) = definition.timeout(subject.state).filter(|_| !definition.is_final(subject.state))?;
     let scope = scope(definition, subject, &[]);
@@ -382,7 +383,7 @@ pub(crate) fn time_out(definition: &Definition, subject: &Subject<'_>) -> Option
     for transition in all.iter().filter(is_possible) {
         let (to, context) =
             (transition.target, assign(definition, subject, &scope, transition).unwrap_or(None));
-        // After its timeout an instance enters the next state in any case, so that its next timeout starts.
+        // After a timeout the instance always gets a new deadline, even if the target is its current state.
         let after = Subject { state: to, context: context.as_deref().unwrap_or(subject.context), ..*subject };
         let deadline = Deadline::New(deadline_or_now(definition, &after));
         let step = Step { to, context, deadline };

@@ -1,16 +1,16 @@
-//! The languages of a definition.
+//! The file formats of a definition: TOML and JSON.
 
-/// The language of a definition.
+/// The file format of a definition.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Format {
-    /// TOML.
+    /// The definition is written in TOML.
     Toml,
-    /// JSON.
+    /// The definition is written in JSON.
     Json,
 }
 
 impl Format {
-    /// The format of a file, by the ending of its name: `.json` or `.toml`.
+    /// The format of a file, by its extension: `.json` or `.toml`.
     pub fn of_file_name(name: &str) -> Option<Format> {
         let (_, ending) = name.rsplit_once('.')?;
         match ending.to_ascii_lowercase().as_str() {

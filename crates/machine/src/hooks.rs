@@ -1,5 +1,5 @@
-//! The table of hooks: the addresses that get the events of the [feed](crate::feed), and how far each has got. It is part of the replicated state, so another
-//! leader goes on where the last one has stopped.
+//! The table of hooks (webhooks): the URLs that receive the events of the [feed](crate::feed), and the delivery progress of each. It is part of the
+//! replicated state, so a new leader continues where the previous leader stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use crate::names::{check_id, check_name};
 use crate::table_outcome::TableOutcome;
 use crate::wire::{Fields, Writer, fail};
 
-/// A receiver of events.
+/// A webhook: a URL that receives events of the feed, and its delivery progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hook {
-    /// The address.
+    /// The URL to which events are sent.
     pub url: String,
-    /// The events that it gets.
+    /// Selects the events that the hook receives.
     pub filter: EventFilter,
-    /// The events up to this place were delivered, or passed over because of the filter.
+    /// The events up to this position in the feed were delivered, or skipped because of the filter.
     pub place: Place,
-    /// Whether an operator has paused it.
+    /// Whether an operator has paused the hook.
     pub is_paused: bool,
-    /// The cluster in which an operator has last changed it. In another one, which was made from a backup, it is paused.
+    /// Identifies the cluster in which the hook was last configured. A cluster restored from a backup has another value, and pauses the hook.
     pub cluster: u32,
     /// The log index of the last change by an operator.
     pub generation: u64,
-    /// The change that has set the place. A report from before it does not count.
+    /// The log index at which an operator last set `place`. Progress reports with an older `generation` are ignored.
     pub moved: u64,
     /// The reason why the last delivery has failed.
     pub error: Option<String>,
@@ -38,26 +38,26 @@ pub struct Hook {
 pub enum HookChange {
     /// An operator adds a hook or changes it.
     Set {
-        /// See [`Hook::url`].
+        /// The URL to which events are sent; see [`Hook::url`].
         url: String,
-        /// See [`Hook::filter`].
+        /// Selects the events that the hook receives; see [`Hook::filter`].
         filter: EventFilter,
-        /// See [`Hook::is_paused`].
+        /// Whether delivery is paused; see [`Hook::is_paused`].
         is_paused: bool,
-        /// See [`Hook::cluster`].
+        /// Identifies the cluster in which the change is made; see [`Hook::cluster`].
         cluster: u32,
-        /// The new place. `None`: as before; a new hook gets the events after its addition.
+        /// The feed position after which delivery continues. `None`: an existing hook keeps its position, and a new hook gets only future events.
         place: Option<Place>,
     },
     /// An operator removes a hook.
     Remove,
-    /// The leader reports how far it has got.
+    /// The leader reports its progress in delivering events to the hook.
     Report {
-        /// See [`Hook::generation`].
+        /// The version of the hook's settings that the leader used; see [`Hook::generation`].
         generation: u64,
-        /// See [`Hook::place`].
+        /// The feed position up to which events were delivered; see [`Hook::place`].
         place: Place,
-        /// See [`Hook::error`].
+        /// The reason why the last delivery failed; see [`Hook::error`].
         error: Option<String>,
     },
 }
@@ -77,7 +77,7 @@ impl Hooks {
         self.0.get(name)
     }
 
-    /// Applies a valid change from this log index. `end`: the place of the newest event.
+    /// Applies a validated change. `index`: the log index of the command. `end`: the position of the newest event in the feed.
     pub(crate) fn apply(&mut self, index: u64, name: String, change: HookChange, end: Place) -> TableOutcome {
         let before = self.0.get(&name);
         match change {
@@ -104,7 +104,7 @@ impl Hooks {
                     return TableOutcome::Unknown;
                 }
                 let hook = Arc::make_mut(&mut self.0).get_mut(&name).expect("it was found before");
-                // Two leaders may report at the same time. What one of them has delivered stays delivered.
+                // An old and a new leader may both report progress. The position never moves backwards.
                 hook.place = hook.place.max(place.min(end));
                 if hook.generation == generation {
                     hook.error = error;
@@ -114,7 +114,7 @@ impl Hooks {
         TableOutcome::Done
     }
 
-    /// Puts back a hook from a snapshot.
+    /// Restores a hook from a snapshot.
     pub(crate) fn restore(&mut self, fields: &mut Fields<'_>) -> Result<(), DecodeError> {
         let name = fields.string(1)?;
         let hook = Hook {
@@ -150,7 +150,7 @@ impl Hook {
 }
 
 impl HookChange {
-    /// Checks the name and the change.
+    /// Validates the name of the hook and the fields of the change.
     pub(crate) fn check(&self, name: &str) -> Result<(), CheckError> {
         let malformed = |what: &str, detail| CheckError::Malformed { detail: format!("{what}: {detail}") };
         check_name(name).map_err(|detail| malformed("hook", detail))?;
@@ -247,5 +247,5 @@ fn decode_cluster(fields: &mut Fields<'_>) -> Result<u32, DecodeError> {
 pub const HOOKS_LEN_MAX: usize = 100;
 /// The longest error that a hook keeps, in bytes.
 pub const HOOK_ERROR_BYTES_MAX: usize = 1_024;
-/// The longest address, in bytes.
+/// The maximum length of a hook's URL, in bytes.
 const URL_BYTES_MAX: usize = 2_048;

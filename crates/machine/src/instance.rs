@@ -25,7 +25,7 @@ pub(crate) struct Instance {
     /// 1 at the creation, one more for each transition.
     pub(crate) revision: u64,
     pub(crate) created_ms: u64,
-    /// The time at which it entered its state.
+    /// The time at which the instance entered its state, in milliseconds since 1970.
     pub(crate) since_ms: u64,
     /// The values of the fields that the definition declares.
     pub(crate) context: Box<[Data]>,
@@ -43,9 +43,9 @@ pub(crate) struct Instance {
 /// The result of a transition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// The state after.
+    /// The state after the transition.
     pub to: StateId,
-    /// The context after; `None` if it stays.
+    /// The context after the transition; `None` if it is unchanged.
     pub(crate) context: Option<Vec<Data>>,
     pub(crate) deadline: Deadline,
 }
@@ -53,9 +53,9 @@ pub struct Step {
 /// The time at which an instance must leave its state.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Deadline {
-    /// As before: the instance has not entered a state.
+    /// The deadline is unchanged, because the instance stays in its state without entering it again.
     Stays,
-    /// At this time, or never.
+    /// The new deadline, in milliseconds since 1970. `None`: the new state has no timeout.
     New(Option<u64>),
 }
 
@@ -64,17 +64,17 @@ pub(crate) enum Deadline {
 pub(crate) enum Cause {
     /// The creation of the instance, which counts as a transition.
     Creation,
-    /// An event.
+    /// A proposed event, by its number in the definition.
     Event(u16),
     /// The timeout of the state.
     Timeout,
-    /// Someone has forced the instance into the state.
+    /// An operator has forced the instance into the state.
     Force,
-    /// The instance came from an older version of its machine. Then the state before has the same number as the state after.
+    /// The instance was migrated from an older version of its machine. In the record, `from` and `to` both hold the new state.
     Migration,
 }
 
-/// One transition.
+/// One transition in the history of an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Move {
     pub(crate) from: StateId,
@@ -84,7 +84,7 @@ pub(crate) struct Move {
     pub(crate) stamp: Stamp,
 }
 
-/// One rejected proposal.
+/// One rejected proposal in the history of an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Refusal {
     pub(crate) revision: u64,
@@ -95,23 +95,23 @@ pub(crate) struct Refusal {
     pub(crate) stamp: Stamp,
 }
 
-/// The log entry of a record.
+/// The origin of a history record: timestamp, index and term of its log entry, and optional details of the proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Stamp {
     pub(crate) time_ms: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// Most records have no texts, so the texts are behind a pointer.
+    /// Actor, request id, data and signature. Most records have none of them, so a pointer saves memory.
     pub(crate) extra: Option<Arc<Extra>>,
 }
 
-/// The optional texts of a proposal.
+/// The optional details of a proposal that the history keeps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Extra {
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<String>,
     pub(crate) data: Option<String>,
-    /// A signed proposal. The texts above are missing then, because they are in the signed text. The box keeps the other records small.
+    /// If this is set, `actor`, `request_id` and `data` are `None`, because the signed text contains them. The box keeps unsigned records small.
     pub(crate) signed: Option<Box<Signed>>,
 }
 
@@ -226,7 +226,7 @@ impl Instance {
         }
     }
 
-    /// Completes an instance from a snapshot. `None` if its parts contradict each other.
+    /// Validates an instance that was read from a snapshot, and recomputes its size. `None` if its fields are inconsistent.
     pub(crate) fn restore(mut self) -> Option<Instance> {
         let last = self.moves.back()?;
         let kept = u64::try_from(self.moves.len()).ok()?;
@@ -238,7 +238,7 @@ impl Instance {
         Some(self)
     }
 
-    /// Makes a transition.
+    /// Applies a transition to the instance and records it in the history.
     pub(crate) fn go(&mut self, cause: Cause, step: Step, stamp: Stamp, limits: &Limits) {
         let Step { to, context, deadline } = step;
         if let Some(context) = context {
@@ -251,7 +251,7 @@ impl Instance {
         self.record(cause, from, stamp, limits);
     }
 
-    /// Comes from an older version of the machine.
+    /// Moves the instance to a newer version of its machine and records the migration in the history.
     pub(crate) fn migrate(
         &mut self,
         version: u64,
@@ -287,7 +287,7 @@ impl Instance {
         self.keep_within(limits);
     }
 
-    /// Whether the history has this signed text.
+    /// Whether the history already contains a signed proposal with this text.
     pub(crate) fn has_signed(&self, text: &str) -> bool {
         let moves = self.moves.iter().map(|record| &record.stamp);
         let mut stamps = moves.chain(self.refusals.iter().map(|record| &record.stamp));
@@ -297,7 +297,7 @@ impl Instance {
         })
     }
 
-    /// The memory that it takes, in bytes: an estimate.
+    /// The estimated memory of the instance, in bytes.
     pub(crate) fn size(&self) -> u64 {
         let records = MOVE_BYTES * self.moves.len() + REFUSAL_BYTES * self.refusals.len();
         (INSTANCE_BYTES + fields::bytes(&self.context) + records + self.bytes) as u64
@@ -342,7 +342,7 @@ impl Instance {
     }
 }
 
-/// The memory of an instance with its id and its places in the indexes, without its values and its history.
+/// The estimated memory of an instance in bytes, including its id and its index entries, but not its context and its history.
 const INSTANCE_BYTES: usize = 450;
 /// The memory of a transition in the history.
 const MOVE_BYTES: usize = 48;

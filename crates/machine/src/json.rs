@@ -1,5 +1,5 @@
-//! Parses JSON (RFC 8259) into a tree with places. The libraries with places either accept comments and duplicate keys, or are large, so this is a parser
-//! of our own. It accepts no comments and no trailing commas. [`DEPTH_MAX`] limits the nesting, and the caller limits the size.
+//! Parses JSON (RFC 8259) into a tree with source positions. Libraries that keep positions either accept comments and duplicate keys, or are large.
+//! This parser accepts no comments and no trailing commas. [`DEPTH_MAX`] limits the nesting, and the caller limits the size.
 
 use crate::diagnostic::{Report, Span};
 use crate::value::{DEPTH_MAX, Item, Member, Trail, Value};

@@ -1,5 +1,5 @@
-//! The keys of each part of a definition. Keys of later versions and of XState have their own message, because a definition with them would do something
-//! else than its author expects.
+//! The allowed keys of each part of a definition. Keys of later versions and of the XState library get a specific error message, because a definition
+//! with these keys would not behave as its author expects.
 
 use crate::diagnostic::Report;
 use crate::value::Member;
@@ -7,15 +7,15 @@ use crate::wording::{join, shown};
 
 /// The keys of one part of a definition.
 pub(crate) struct Keys {
-    /// The name of the part in messages.
+    /// The name of the definition's part in error messages, as in "a state".
     what: &'static str,
-    /// The keys of this version.
+    /// The keys that this version of Quorate supports.
     known: &'static [&'static str],
     /// The keys that only later versions or XState have.
     unsupported: &'static [&'static str],
 }
 
-/// The top level.
+/// The keys at the top level of a definition.
 pub(crate) const MACHINE_KEYS: Keys = Keys {
     what: "a machine",
     known: &[
@@ -61,7 +61,7 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
     ],
 };
 
-/// A state.
+/// The keys of a state.
 pub(crate) const STATE_KEYS: Keys = Keys {
     what: "a state",
     known: &["description", "tags", "meta", "type", "on", "timeout", "onTimeout", "retain", "limit"],
@@ -88,24 +88,24 @@ pub(crate) const STATE_KEYS: Keys = Keys {
     ],
 };
 
-/// An event.
+/// The keys of an event declaration.
 pub(crate) const EVENT_KEYS: Keys = Keys { what: "an event", known: &["payload"], unsupported: &[] };
 
-/// The migration from an older version.
+/// The keys of the `migrate` section.
 pub(crate) const MIGRATION_KEYS: Keys =
     Keys { what: "a migration", known: &["from", "states", "context", "assign"], unsupported: &[] };
 
-/// The limit of a state.
+/// The keys of a state's `limit`.
 pub(crate) const LIMIT_KEYS: Keys = Keys { what: "a limit", known: &["max", "per"], unsupported: &[] };
 
-/// A field of a context or of a payload.
+/// The keys of a field declaration in a context or a payload.
 pub(crate) const FIELD_KEYS: Keys = Keys {
     what: "a field",
     known: &["type", "items", "default", "optional", "min", "max", "maxLength"],
     unsupported: &["enum", "format", "minLength", "pattern", "properties"],
 };
 
-/// A transition.
+/// The keys of a transition.
 pub(crate) const TRANSITION_KEYS: Keys = Keys {
     what: "a transition",
     known: &["target", "description", "meta", "guard", "assign", "roles", "reenter"],
@@ -115,7 +115,7 @@ pub(crate) const TRANSITION_KEYS: Keys = Keys {
     ],
 };
 
-/// Keys of other tools, and the corresponding key.
+/// Keys that other state machine tools use, each with the equivalent Quorate key.
 const OTHER_NAMES: [(&str, &str); 5] =
     [("id", "machine"), ("name", "machine"), ("to", "target"), ("desc", "description"), ("cond", "guard")];
 

@@ -1,24 +1,24 @@
 //! The limits of the registry.
 
-/// The limits of the registry. They must be the same on every node, because they decide about commands.
+/// The limits of the registry. They must be the same on every node, because they affect the outcome of commands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The number of definitions; each version counts. Further ones are refused.
+    /// The maximum number of definitions; each version counts. Further definitions are refused.
     pub definitions_max: usize,
-    /// The number of instances. Further ones are rejected with `limit_reached`.
+    /// The maximum number of instances. Further creations are rejected with `limit_reached`.
     pub instances_max: u64,
-    /// The memory of all instances and definitions, in bytes: an estimate. Above it, creations and definitions are refused, so that existing instances can
-    /// finish.
+    /// The maximum estimated memory of all instances and definitions, in bytes. Above it, new instances and definitions are refused, but existing
+    /// instances can still make transitions.
     pub bytes_max: u64,
-    /// The number of principals. Further ones are refused.
+    /// The maximum number of principals. Further principals are refused.
     pub principals_max: usize,
-    /// The number of transitions in the history of an instance, at least one. Older transitions are removed.
+    /// The maximum number of transitions in the history of an instance, at least one. Older transitions are removed.
     pub transitions_per_instance_max: usize,
-    /// The number of rejections in the history of an instance. Older rejections are removed and counted.
+    /// The maximum number of rejections in the history of an instance. Older rejections are removed and counted.
     pub rejections_per_instance_max: usize,
-    /// The size of all data, actors and request ids in the history of an instance, in bytes. Older records are removed.
+    /// The maximum size of all data, actors and request ids in the history of an instance, in bytes. Older records are removed.
     pub history_bytes_per_instance_max: usize,
-    /// The memory of the newest events of the feed, in bytes: an estimate. Older events are removed.
+    /// The maximum estimated memory of the feed, in bytes. Above it, the oldest events are removed.
     pub feed_bytes_max: usize,
 }
 

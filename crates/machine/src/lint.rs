@@ -7,7 +7,7 @@ use crate::draft::{Draft, DraftReaction, DraftState, DraftTransition};
 use crate::value::{Item, Trail, Value};
 use crate::wording::{assignment, join};
 
-/// Reports suspicious parts of a definition. `root` is the tree of the source, which has the places.
+/// Reports suspicious parts of a definition. `root` is the tree of the source, which has the positions.
 pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
     let reached = reachable(draft);
     for state in &draft.states {
@@ -49,7 +49,7 @@ fn reachable(draft: &Draft) -> BTreeSet<&str> {
     reached
 }
 
-/// The states to which a state leads, by its own events, by common ones and by its timeout.
+/// The states that can follow `state`: through its own events, through machine-wide events, or through its timeout.
 fn targets<'a>(draft: &'a Draft, state: &'a DraftState) -> impl Iterator<Item = &'a str> {
     let own = |event: &String| state.on.iter().any(|(known, _)| known == event);
     let common = draft.on.iter().filter(move |(event, _)| !state.is_final && !own(event));
@@ -66,7 +66,7 @@ fn transitions<'a>(
     })
 }
 
-/// The place of a state's name in the source.
+/// The position of a state's name in the source.
 fn key_span(root: &Item, state: &str) -> Option<crate::diagnostic::Span> {
     let Value::Object(members) = &root.value else { return None };
     let states = members.iter().find(|member| member.key == "states")?;

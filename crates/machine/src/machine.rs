@@ -12,7 +12,7 @@ use crate::shared_map::SharedMap;
 /// One machine: its versions and its instances.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Machine {
-    /// Invariant: never empty.
+    /// The definitions of the machine, by version. Invariant: never empty.
     pub(crate) versions: BTreeMap<u64, Arc<Definition>>,
     /// The instances. They are shared with snapshots, so a change after a snapshot copies the instance first.
     pub(crate) instances: SharedMap<Arc<Instance>>,
@@ -21,7 +21,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// The newest version.
+    /// The newest version of the machine.
     pub(crate) fn latest(&self) -> &Arc<Definition> {
         let newest = if planted::is(Bug::VersionsOrderedAsText) {
             self.versions.iter().max_by_key(|(version, _)| version.to_string())

@@ -1,4 +1,4 @@
-//! Access to the members of a source tree. A value of the wrong kind is reported as a fault.
+//! Helpers to read keys and values from the parsed source of a definition. A value of the wrong type is reported as a fault.
 
 use crate::diagnostic::Report;
 use crate::value::{Item, Member, Value, object_word};

@@ -1,5 +1,5 @@
-//! Migrations: instances of older versions become instances of the newest one. An instance goes from version to version, as each definition says, and counts
-//! as moved once.
+//! Migrations move instances from older versions of a machine to the newest version. An instance may pass through several versions, following the
+//! `migrate` rules of each, but its history records a single migration.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ use crate::validate::States;
 use crate::value::{Member, Value};
 use crate::wording::join;
 
-/// The number of instances that one command moves, so that other commands do not wait for more.
+/// The maximum number of instances that one command migrates. It bounds the time that other commands wait.
 const MOVES_MAX: usize = 1_000;
 
 impl States<'_, '_> {
-    /// `migrate`: how the instances of an older version become instances of this one.
+    /// Reads the `migrate` section: the rules for moving instances of an older version to this version.
     pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
         let members = object(&found.item, "migrate", self.report)?;
         check_keys(members, "migrate", &MIGRATION_KEYS, self.report);
@@ -66,11 +66,12 @@ impl States<'_, '_> {
     }
 }
 
-/// An instance on its way: state, context and deadline.
+/// The state, context and deadline of an instance during a migration.
 type Traveller = (StateId, Box<[Data]>, Option<u64>);
 
 impl Machine {
-    /// The definitions through which an instance of this version gets to the newest one: the one whose `migrate` names the version, or else the next one.
+    /// The definitions that an instance passes through from `version` to the newest version. Each step goes to the newest definition whose
+    /// `migrate.from` names the current version, or else to the next version.
     fn way(&self, mut version: u64) -> Vec<&Arc<Definition>> {
         let latest = self.latest().version();
         let mut way = Vec::new();
@@ -86,7 +87,7 @@ impl Machine {
         way
     }
 
-    /// The places with instances of older versions.
+    /// The (version, state) pairs that have instances, except those of the newest version.
     fn old_places(&self) -> Vec<(u64, StateId)> {
         let latest = self.latest().version();
         self.all_places().into_iter().filter(|(version, _)| *version < latest).collect()
@@ -94,8 +95,8 @@ impl Machine {
 }
 
 impl Registry {
-    /// Where the instances of older versions would go, by version and state. Nothing changes. This also computes the new data of the oldest instances, and
-    /// reports the first instance that cannot move.
+    /// A dry run of a migration: the target state for each older version and state. It also computes the new context of the oldest instances, and
+    /// reports the first instance that cannot migrate.
     ///
     /// # Errors
     /// If the machine does not exist.
@@ -124,7 +125,7 @@ impl Registry {
         Ok(MigrationPlan { machine: machine.to_owned(), version: found.latest().version(), rows })
     }
 
-    /// The first failure among the oldest instances of a place.
+    /// Simulates the migration of the oldest instances of one version and state. Returns the first failure.
     fn try_to_move(
         &self,
         machine: &Machine,
@@ -145,7 +146,7 @@ impl Registry {
         None
     }
 
-    /// The first state in `migrate` that the older version does not have, and that version.
+    /// Finds a state that `migrate.states` renames although the older version does not have it. Returns the state and the older version.
     pub fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
         let migration = definition.migration()?;
         let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;
@@ -153,7 +154,7 @@ impl Registry {
         Some((unknown.clone(), migration.from))
     }
 
-    /// Moves a limited number of instances to the newest version, those first that have been in their state the longest. `after`: the end of the previous call.
+    /// Migrates a limited number of instances, starting with the longest in their state. `after`: the cursor from the previous call.
     pub(crate) fn migrate(&mut self, context: &Context, name: &str, after: Option<&str>) -> Reply {
         let Some(machine) = self.machines.get(name) else { return self.unknown_machine(context, name) };
         let (name, version, places) =
@@ -170,7 +171,7 @@ impl Registry {
             let (_, id) = last.insert(oldest);
             work.pay_for(&self.time_out(context, &name, id));
             let machine = &self.machines[&name];
-            // A final state may have deleted it.
+            // The timeout of a final state may just have deleted the instance.
             let Some(instance) = machine.instances.get(id) else { continue };
             let meter = Meter::default();
             let travelled = travel(machine, id, instance, context.timestamp_ms, &meter);
@@ -213,18 +214,18 @@ fn travel(
 }
 
 impl Definition {
-    /// The rules for instances of this older version.
+    /// The `migrate` rules of this definition, if they apply to the version `old`.
     fn migration_of(&self, old: &Definition) -> Option<&Migration> {
         self.migration().filter(|migration| migration.from == old.version())
     }
 
-    /// The name of an older version's state in this one.
+    /// The name that the state `name` of the version `old` has in this version.
     fn counterpart<'a>(&'a self, old: &Definition, name: &'a str) -> &'a str {
         let renamed = self.migration_of(old).and_then(|migration| migration.states.get(name));
         renamed.map_or(name, String::as_str)
     }
 
-    /// The reason why no instance can come from the older version into this state.
+    /// The reason why no instance of the version `old` can migrate into `state`, if there is one.
     fn obstacle(&self, old: &Definition, state: &str) -> Option<String> {
         if self.state(state).is_none() {
             return Some(format!("version {} has no state {state:?}", self.version()));
@@ -272,7 +273,7 @@ impl Definition {
                 let is_same = |known: &Field| known.name == field.name && known.kind == field.kind;
                 let place = old.context().iter().position(is_same);
                 if let Some(place) = place.filter(|place| values[*place] != Data::Null) {
-                    // The default must not take the place of a value that no longer fits.
+                    // If the old value is invalid in the new version, fail instead of silently using the default.
                     return field.check(&values[place]).map(|()| values[place].clone()).map_err(misfit);
                 }
                 return value_of(field).ok_or_else(|| misfit(FieldFault::Missing));
@@ -286,7 +287,7 @@ impl Definition {
         if let Some(misfit) = check_size(self.context(), &context) {
             return Err(Reason::Value { of: ValueOf::Migration, misfit });
         }
-        // A time limit that is running goes on.
+        // A running timeout keeps its deadline.
         let goes_on = old.timeout(state).is_some()
             && self.timeout(to).is_some()
             && old.is_final(state) == self.is_final(to);

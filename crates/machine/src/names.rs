@@ -8,7 +8,7 @@ pub const ID_BYTES_MAX: usize = 256;
 /// Checks the name of a machine, a state or an event: 1 to 64 ASCII letters, digits, `_` or `-`.
 ///
 /// # Errors
-/// The fault, as a message.
+/// A message that names the violated rule.
 pub fn check_name(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Err("a name is empty".to_owned());
@@ -27,12 +27,12 @@ pub fn check_name(text: &str) -> Result<(), String> {
 /// Checks an instance id: 1 to 256 bytes of UTF-8 without control characters, not only blanks, not `.` or `..`.
 ///
 /// # Errors
-/// The fault, as a message.
+/// A message that names the violated rule.
 pub fn check_id(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Err("an id is empty".to_owned());
     }
-    // Such an id would be invisible in a list.
+    // An id of only whitespace or zero-width characters would be invisible in a list.
     if text
         .chars()
         .all(|c| c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'))

@@ -11,7 +11,7 @@ use crate::{json, toml_tree, validate};
 /// The maximum size of the source of a definition, in bytes.
 pub const SOURCE_BYTES_MAX: usize = 1024 * 1024;
 
-/// The result of a check.
+/// The result of parsing and checking a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checked {
     /// The definition; `None` if and only if there are faults.
@@ -36,7 +36,7 @@ impl Checked {
     }
 }
 
-/// Checks a definition. A text above [`SOURCE_BYTES_MAX`] is not parsed and has one fault.
+/// Parses and checks a definition. A text longer than [`SOURCE_BYTES_MAX`] is not parsed, and is reported as a single fault.
 pub fn parse(text: &str, format: Format) -> Checked {
     let mut report = Report::new(format);
     if text.len() > SOURCE_BYTES_MAX {
@@ -59,7 +59,7 @@ pub fn parse(text: &str, format: Format) -> Checked {
     finish(definition, report, text)
 }
 
-/// Checks a definition. Bytes that are not UTF-8 have one fault.
+/// Parses and checks a definition. Invalid UTF-8 is reported as a single fault.
 pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
     match std::str::from_utf8(bytes) {
         Ok(text) => parse(text, format),

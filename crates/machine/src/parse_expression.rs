@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! choice  = binary [ "?" choice ":" choice ]
-//! binary  = || , && , == != < <= > >= in , + - , * / %   (each level binds closer than the one before)
+//! binary  = || , && , == != < <= > >= in , + - , * / %   (each level binds tighter than the one before)
 //! unary   = "!" unary | "-" unary | primary { "." method "(" choice ")" | "[" choice "]" }
 //! primary = number | text | true | false | null | ctx.NAME | event.NAME | state | now | id | actor
 //!         | size(choice) | has(choice) | "[" choice, … "]" | "(" choice ")"
@@ -21,7 +21,7 @@ pub(crate) struct Names<'a> {
     pub(crate) event: Option<&'a [Field]>,
 }
 
-/// A fault at these bytes of the text.
+/// A syntax error or a type error in an expression, with its byte range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Mistake {
     pub(crate) start: usize,
@@ -54,13 +54,13 @@ enum Token<'a> {
     End,
 }
 
-/// The signs, the longer ones first.
+/// The operators and punctuation tokens. Longer tokens come first, so that `<=` is not read as `<`.
 const SIGNS: [&str; 23] = [
     "||", "&&", "==", "!=", "<=", ">=", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", "(", ")", "[", "]",
     ",", ".", "=",
 ];
 
-/// The binary operators of each level.
+/// The binary operators by precedence, lowest first.
 const LEVELS: [&[(&str, Binary)]; 5] = [
     &[("||", Binary::Or)],
     &[("&&", Binary::And)],
@@ -80,14 +80,14 @@ const LEVELS: [&[(&str, Binary)]; 5] = [
 struct Parser<'a, 'n> {
     text: &'a str,
     names: Names<'n>,
-    /// The place of the token.
+    /// The byte offset at which the current token starts.
     start: usize,
     end: usize,
     token: Token<'a>,
     nested: u32,
 }
 
-/// An operation with its type and the number of operations below it.
+/// A node of the syntax tree, with its type and the depth of its subtree.
 struct Typed {
     node: Node,
     kind: Type,
@@ -191,7 +191,7 @@ impl<'a> Parser<'a, '_> {
         operation
     }
 
-    /// Methods and places of lists.
+    /// Parses the method calls and list indexes (`[i]`) that follow a value.
     fn parts_of(&mut self, mut value: Typed) -> Result<Typed, Mistake> {
         loop {
             let at = self.start;
@@ -463,7 +463,7 @@ impl<'a> Parser<'a, '_> {
         Mistake { start: at, end: at + name.len(), what, hint: Some(close.unwrap_or_else(all)) }
     }
 
-    /// A mistake of one character.
+    /// An error that points to the single character at the byte offset `at`.
     fn mistake_at(&self, at: usize, what: String) -> Mistake {
         let end = self.text[at..].chars().next().map_or(at, |c| at + c.len_utf8());
         Mistake { start: at, end, what, hint: None }

@@ -12,14 +12,14 @@ use crate::hash::Hash;
 use crate::table_outcome::TableOutcome;
 use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_text};
 
-/// A user or a program.
+/// A user or a program that may access the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Principal {
-    /// The SHA-256 of its token. `None`: it shows the client certificate with its name.
+    /// The SHA-256 of the principal's token. `None`: the principal authenticates with a client certificate that carries its name.
     pub token: Option<Hash>,
-    /// Its roles. Invariant: at most [`GRANTS_LEN_MAX`].
+    /// The roles of the principal. Invariant: at most [`GRANTS_LEN_MAX`].
     pub grants: Vec<Grant>,
-    /// Its key for signed proposals.
+    /// The public key that verifies the principal's signed proposals.
     pub key: Option<PublicKey>,
 }
 
@@ -31,12 +31,12 @@ const CLUSTER_BYTES_MAX: usize = 64;
 pub struct PublicKey {
     /// The Ed25519 key.
     pub bytes: [u8; 32],
-    /// The cluster that a signed text must name. It is stored with the key, because a recovered cluster has a new id, and its keys stay valid.
+    /// The cluster id that signed proposals must contain. It is stored with the key, so that the key stays valid when a recovery changes the id.
     pub cluster: String,
 }
 
 impl PublicKey {
-    /// Writes the fields 4 and 5 of a principal or of a change of its key.
+    /// Writes the key as field 4 and the cluster id as field 5.
     pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
         writer.bytes(4, &self.bytes).text(5, &self.cluster);
     }
@@ -51,14 +51,14 @@ impl PublicKey {
     }
 }
 
-/// A change of the table.
+/// A change to the table of principals.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessChange {
     /// Adds a principal. An existing one does not change, so that no token is replaced by mistake.
     Add {
         /// The name of the principal.
         name: String,
-        /// The principal.
+        /// The credentials and roles of the new principal.
         principal: Principal,
     },
     /// Removes a principal.
@@ -116,7 +116,7 @@ impl Principals {
         others.any(|(_, principal)| principal.grants.iter().any(|grant| grant.allows(Role::Operator, None)))
     }
 
-    /// Applies a valid change.
+    /// Applies a validated change to the table of principals.
     pub(crate) fn apply(&mut self, change: AccessChange, principals_max: usize) -> TableOutcome {
         match change {
             AccessChange::Revoke { name } => {
@@ -158,7 +158,7 @@ impl Principals {
         }
     }
 
-    /// Puts back a principal from a snapshot.
+    /// Restores a principal from a snapshot.
     pub(crate) fn restore(&mut self, name: &str, principal: Principal) -> Result<(), DecodeError> {
         let add = AccessChange::Add { name: name.to_owned(), principal };
         add.check().map_err(|error| fail(error.to_string()))?;
@@ -168,7 +168,7 @@ impl Principals {
 }
 
 impl AccessChange {
-    /// Checks the name and the roles.
+    /// Validates the name and the roles of the principal.
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         let malformed = |detail| CheckError::Malformed { detail };
         match self {

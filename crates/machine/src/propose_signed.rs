@@ -12,7 +12,7 @@ use crate::reply::Reply;
 use crate::signed::{SignatureFault, Signed, SignedProposal, Statement};
 
 impl Registry {
-    /// Applies a signed proposal. One with a wrong signature is not in the history of the instance: otherwise anyone could fill the history.
+    /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the history: otherwise anyone could fill the history.
     pub(crate) fn propose_signed(&mut self, context: &Context, signed: SignedProposal) -> Reply {
         let statement = match signed.read() {
             Ok(statement) if context.level >= PRINCIPALS_LEVEL => statement,
@@ -40,7 +40,7 @@ impl Registry {
         if context.request_id.as_ref() != Some(&statement.request_id()) {
             return Err(SignatureFault::OtherRequest);
         }
-        // The table of answers has limits, so the answer to the first copy may be gone.
+        // The cluster keeps only a limited number of replies for retries, so also search the history to detect a replayed proposal.
         let Proposal { machine, id, .. } = &statement.proposal;
         let instance =
             self.machines.get(machine.as_str()).and_then(|machine| machine.instances.get(id.as_str()));

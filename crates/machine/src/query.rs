@@ -20,29 +20,29 @@ use crate::machine::Machine;
 use crate::registry::Registry;
 use crate::suggest::did_you_mean;
 
-/// Which instances a list has.
+/// Selects the instances that a list query returns.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Filter {
-    /// Only those in this state.
+    /// Only instances in this state.
     pub state: Option<String>,
-    /// Only those that have been in their state since this time, in milliseconds since 1970.
+    /// Only instances that entered their state at or before this time, in milliseconds since 1970.
     pub before_ms: Option<u64>,
-    /// Only those that fulfil this [expression](https://cel.dev), as in `ctx.amount > 100`.
+    /// Only instances that satisfy this [expression](https://cel.dev), as in `ctx.amount > 100`.
     pub condition: Option<String>,
-    /// The present time, for the condition.
+    /// The value of `now` in `condition`, in milliseconds since 1970.
     pub now_ms: u64,
 }
 
 /// The error of a query.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QueryError {
-    /// The next events of the feed are gone.
+    /// The feed no longer keeps the events after the requested position.
     #[error("the events after this position are no longer kept")]
     Gone,
     /// No machine has this name.
     #[error("no machine is called {machine:?}{}", hint(.suggestion.as_ref()))]
     UnknownMachine {
-        /// The name.
+        /// The requested machine name.
         machine: String,
         /// The most similar name, if there is one.
         suggestion: Option<String>,
@@ -50,35 +50,35 @@ pub enum QueryError {
     /// The machine does not have this version.
     #[error("machine {machine:?} has no version {version}; the newest is {latest}")]
     UnknownVersion {
-        /// The machine.
+        /// The name of the machine.
         machine: String,
-        /// The version.
+        /// The requested version.
         version: u64,
-        /// The newest version.
+        /// The newest version of the machine.
         latest: u64,
     },
     /// The machine has no instance with this id.
     #[error("machine {machine:?} has no instance {id:?}")]
     UnknownInstance {
-        /// The machine.
+        /// The name of the machine.
         machine: String,
-        /// The id.
+        /// The id of the instance.
         id: String,
     },
     /// Neither the newest version of the machine nor an older version with instances has this state.
     #[error("machine {machine:?} has no state {state:?}{}", hint(.suggestion.as_ref()))]
     UnknownState {
-        /// The machine.
+        /// The name of the machine.
         machine: String,
-        /// The name.
+        /// The requested state name.
         state: String,
         /// The most similar name, if there is one.
         suggestion: Option<String>,
     },
-    /// The condition of a list is not valid.
+    /// The `where` expression of a list query is invalid.
     #[error("where: {what}")]
     Condition {
-        /// The fault.
+        /// The error message.
         what: String,
     },
     /// The history no longer has this revision.
@@ -101,7 +101,7 @@ impl Registry {
         self.machines_page(usize::MAX, None).0
     }
 
-    /// At most `limit` machines after the name `after`, in byte order of their names. If more machines follow, also the last name of this page.
+    /// Returns at most `limit` machines after the name `after`, sorted by name. If more machines follow, also returns the last name as a cursor.
     pub fn machines_page(&self, limit: usize, after: Option<&str>) -> (Vec<MachineSummary>, Option<String>) {
         let info = |machine: &Machine| {
             let latest = machine.latest();
@@ -122,7 +122,7 @@ impl Registry {
         (page, next)
     }
 
-    /// One definition, by default the newest version.
+    /// Returns a definition of the machine, by default the newest version.
     ///
     /// # Errors
     /// If the machine or the version does not exist.
@@ -151,7 +151,7 @@ impl Registry {
         Ok(definition.allowed(id).map(str::to_owned).collect())
     }
 
-    /// One instance.
+    /// Returns the current state and context of an instance.
     ///
     /// # Errors
     /// If the machine or the instance does not exist.
@@ -176,9 +176,9 @@ impl Registry {
         })
     }
 
-    /// At most `limit` instances that pass the filter, in byte order of their ids, or with `Filter::before_ms` the oldest first. If more instances may follow, also
-    /// the value of `after` for the next page. The page may have fewer instances than `limit`, because it looks at no more than [`LIST_SCAN_MAX`], and at fewer
-    /// if the condition costs much.
+    /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if `Filter::before_ms` is set. If more instances may
+    /// follow, also returns the value of `after` for the next page. A page may be shorter than `limit`, because one call scans at most
+    /// [`LIST_SCAN_MAX`] instances, and fewer if the condition is expensive.
     ///
     /// # Errors
     /// If the machine or the state does not exist, or the condition is not valid.
@@ -205,7 +205,7 @@ impl Registry {
         let (mut page, mut last_looked_at) = (Vec::new(), None);
         for (cursor, id, instance) in range {
             if page.len() >= limit || !work.pay(1) {
-                // With a limit of zero no instance was looked at, so the next page starts at the same place.
+                // With a limit of zero no instance was looked at, so the next page starts at the same position.
                 return Ok((page, last_looked_at.or(after.map(str::to_owned))));
             }
             last_looked_at = Some(cursor);
@@ -270,7 +270,7 @@ impl Registry {
         Ok(Count { machine: machine.to_owned(), version: latest, total: found.total(), states })
     }
 
-    /// The same for the instances of one version.
+    /// The number of instances in each state, for one version of the machine.
     ///
     /// # Errors
     /// If the machine or the version does not exist.
@@ -359,12 +359,12 @@ impl Registry {
         self.feed.gone.map(|_| self.feed.birth_ms)
     }
 
-    /// A reader can go on from this place or a later one: the place of the newest event that is no longer kept.
+    /// The oldest position from which a reader can continue: the feed still keeps all events after it.
     pub fn feed_start(&self) -> Option<Place> {
         self.feed.gone
     }
 
-    /// The number of events after this place.
+    /// The number of events after this position.
     pub fn feed_len_after(&self, place: Place) -> u64 {
         let chunks = &self.feed.chunks;
         let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
@@ -376,15 +376,15 @@ impl Registry {
         (later - before) as u64
     }
 
-    /// The place of the newest event. `None` if the feature level of the cluster is lower than [`FEED_LEVEL`](crate::FEED_LEVEL).
+    /// The position of the newest event. `None` if the feature level of the cluster is lower than [`FEED_LEVEL`](crate::FEED_LEVEL).
     pub fn feed_end(&self) -> Option<Place> {
         self.feed.end()
     }
 
-    /// At most `limit` events after this place that the reader wants. It looks at a limited number of events, because `apply` waits while a read runs.
+    /// Returns at most `limit` events after `place` that match the filter. The scan is bounded, because `apply` waits while a read runs.
     ///
     /// # Errors
-    /// If the next event is gone.
+    /// If the feed no longer keeps the next event.
     pub fn feed_after(
         &self,
         place: Place,
@@ -442,7 +442,7 @@ impl Machine {
     }
 }
 
-/// The cursor of a list by age.
+/// Formats the cursor for a list that is sorted by the time at which instances entered their state.
 pub(crate) fn write_aged((at_ms, id): &Aged) -> String {
     format!("{at_ms} {id}")
 }
@@ -482,5 +482,5 @@ pub const LIST_SCAN_MAX: usize = 100_000;
 /// A page of a history ends when its data reaches this size, in bytes: a thousand records could have 64 KiB each.
 const HISTORY_PAGE_BYTES: usize = 4 << 20;
 
-/// The number of events that one call of [`Registry::feed_after`] looks at.
+/// The maximum number of events that one call of [`Registry::feed_after`] looks at.
 const FEED_SCAN_MAX: usize = 20_000;

@@ -10,68 +10,68 @@ use crate::signed::SignatureFault;
 use crate::wire::{Fields, Writer, fail};
 use crate::wording::shown;
 
-/// The reason of a rejection.
+/// The reason for a rejection.
 ///
-/// `close` is the most similar existing name. `apply` chooses it, so a change of this choice needs a higher feature level.
+/// `close` is the most similar existing name, for "did you mean". `apply` computes it, so changing the algorithm needs a new feature level.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reason {
     /// No machine has this name.
     UnknownMachine {
-        /// The name.
+        /// The requested machine name.
         machine: String,
         /// The most similar name of a machine.
         close: Option<String>,
     },
     /// The machine has no instance with this id.
     UnknownInstance {
-        /// The machine.
+        /// The name of the machine.
         machine: String,
-        /// The id.
+        /// The id of the instance.
         id: String,
     },
     /// An instance with this id exists already.
     Exists {
-        /// The id.
+        /// The id of the instance.
         id: String,
     },
     /// The registry has reached its limit of instances.
     Full {
         /// The number of instances.
         instances: u64,
-        /// The limit.
+        /// The maximum number of instances.
         instances_max: u64,
     },
     /// No state of the machine handles the event.
     UnknownEvent {
-        /// The event.
+        /// The name of the proposed event.
         event: String,
         /// The most similar event.
         close: Option<String>,
     },
     /// The current state does not handle the event.
     NotHandled {
-        /// The current state.
+        /// The current state of the instance.
         state: String,
-        /// The event.
+        /// The name of the proposed event.
         event: String,
     },
     /// No event leads from the current state to the target state.
     NoWay {
-        /// The current state.
+        /// The current state of the instance.
         state: String,
-        /// The target state.
+        /// The requested target state.
         to: String,
     },
     /// The machine does not have the target state.
     UnknownState {
-        /// The target state.
+        /// The requested target state.
         to: String,
         /// The most similar state.
         close: Option<String>,
     },
     /// The current state is final.
     Final {
-        /// The current state.
+        /// The current state of the instance.
         state: String,
     },
     /// The state or the revision is not the expected one.
@@ -80,74 +80,74 @@ pub enum Reason {
         expected_state: Option<String>,
         /// The expected revision, if it differs.
         expected_revision: Option<u64>,
-        /// The current state.
+        /// The current state of the instance.
         state: String,
-        /// The current revision.
+        /// The current revision of the instance.
         revision: u64,
     },
     /// The command is invalid. The caller should have checked it with [`Command::check`](crate::Command::check).
     Malformed,
     /// The command is too large. The caller should have checked it with [`Command::check`](crate::Command::check).
     TooLarge,
-    /// The signature of a proposal is not valid here.
+    /// A signed proposal failed verification.
     Signature(SignatureFault),
-    /// A value does not fit its field.
+    /// A value violates the declaration of its field.
     Value {
-        /// The part of the instance or of the proposal.
+        /// Where the invalid value occurred: in a context or in a payload.
         of: ValueOf,
-        /// The field and the fault.
+        /// The name of the field, and the reason why its value is invalid.
         misfit: Misfit,
     },
     /// The caller has none of the roles of the transition.
     Role {
-        /// The event.
+        /// The name of the proposed event.
         event: String,
-        /// The roles.
+        /// The roles that may make the transition, separated by commas.
         roles: String,
     },
     /// The guard of the transition is false.
     GuardFalse {
-        /// The event.
+        /// The name of the proposed event.
         event: String,
-        /// The guard.
+        /// The source text of the guard.
         guard: String,
     },
-    /// An expression has no value.
+    /// The evaluation of an expression failed.
     Expression {
-        /// The expression.
+        /// The source text of the expression.
         text: String,
-        /// The byte of the operation without a value.
+        /// The byte offset of the failed operation in the expression.
         at: u64,
-        /// The fault.
+        /// The reason why the evaluation failed.
         fault: ExpressionFault,
     },
-    /// The condition of a take is not valid.
+    /// The `where` expression of a `Take` command is invalid.
     Condition {
-        /// The fault.
+        /// The error message.
         what: String,
     },
     /// The state has as many instances as its limit allows.
     Crowded {
-        /// The state.
+        /// The state that is full.
         state: String,
-        /// The limit.
+        /// The maximum number of instances in the state.
         max: u64,
-        /// The value that these instances share, as JSON; `null` if all are counted.
+        /// The value of the `limit.per` field for which the limit is reached, as JSON; `null` if the limit counts all instances.
         group: String,
     },
-    /// The state of an instance that is to be deleted is not final.
+    /// The instance cannot be deleted, because its state is not final.
     NotFinal {
-        /// The state.
+        /// The current state of the instance.
         state: String,
     },
-    /// The instances and definitions take as much memory as they may.
+    /// The instances and definitions have reached the memory limit.
     Heavy {
-        /// Their memory, in bytes.
+        /// The estimated memory of all instances and definitions, in bytes.
         bytes: u64,
-        /// The limit.
+        /// The memory limit, in bytes.
         bytes_max: u64,
     },
-    /// A machine that is to be deleted has instances.
+    /// The machine cannot be deleted, because it still has instances.
     InUse {
         /// The number of instances.
         instances: u64,
@@ -156,7 +156,7 @@ pub enum Reason {
     Other(RejectionCode),
 }
 
-/// The owner of a value that does not fit its field. The log holds the number of a variant, so a new one stands at the end.
+/// Where an invalid field value occurred. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum ValueOf {
     /// The context of a new instance.
@@ -174,12 +174,12 @@ impl ValueOf {
 }
 
 impl Reason {
-    /// An expression has no value.
+    /// The rejection for an expression whose evaluation failed.
     pub(crate) fn no_value(expression: &Expression, NoValue { at, fault }: NoValue) -> Reason {
         Reason::Expression { text: expression.text.to_string(), at: at as u64, fault }
     }
 
-    /// The code of the reason.
+    /// The rejection code that clients see for this reason.
     pub fn code(&self) -> RejectionCode {
         match self {
             Reason::UnknownMachine { .. } => RejectionCode::UnknownMachine,
@@ -208,7 +208,7 @@ impl Reason {
         }
     }
 
-    /// The message.
+    /// The human-readable message of the rejection.
     pub fn detail(&self) -> String {
         match self {
             Reason::UnknownMachine { machine, close } => {
@@ -381,7 +381,7 @@ fn numbered<T: Copy>(all: &[T], number: u64) -> Result<T, DecodeError> {
     found.copied().ok_or_else(|| fail("a part of a rejection is not known to this version"))
 }
 
-/// Writes the variant of a reason and its names.
+/// Writes the variant number of a reason as field 4, and up to two strings as fields 9 and 10.
 fn put<'a, 'b>(writer: &'a mut Writer<'b>, kind: u64, names: [Option<&String>; 2]) -> &'a mut Writer<'b> {
     writer.number(4, kind);
     for (field, name) in [9, 10].into_iter().zip(names) {

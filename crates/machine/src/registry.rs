@@ -43,7 +43,7 @@ pub struct Registry {
     /// The number of instances. Invariant: the sum over all machines.
     pub(crate) instances: u64,
     pub(crate) principals: Principals,
-    /// Invariant: it has each instance.
+    /// The secondary indexes of the instances. Invariant: every instance is indexed.
     pub(crate) agenda: Agenda,
     /// The size of all definitions, in bytes.
     pub(crate) definitions_bytes: u64,
@@ -63,7 +63,7 @@ impl Registry {
         Registry::with_limits(Limits::default())
     }
 
-    /// A registry with other limits.
+    /// A new registry with the given limits instead of the defaults.
     pub fn with_limits(limits: Limits) -> Registry {
         let mut registry = Registry {
             limits,
@@ -182,7 +182,7 @@ impl Registry {
         })
     }
 
-    /// `stamp`: makes the record for the history from the data of the proposal.
+    /// Applies a proposal to an instance. `stamp` builds the metadata of the history record from the data of the proposal.
     pub(crate) fn propose(
         &mut self,
         context: &Context,
@@ -225,7 +225,7 @@ impl Registry {
         }
     }
 
-    /// Moves an instance after an event, or by force.
+    /// Applies a transition that an event has caused or an operator has forced.
     pub(crate) fn go(
         &mut self,
         context: &Context,
@@ -239,7 +239,7 @@ impl Registry {
             let from = instance.state;
             instance.go(cause, step, stamp, limits);
             if context.level < CONTEXT_LEVEL {
-                // An older release does not know this time, and its snapshots do not have it.
+                // Older releases do not store `since_ms` in snapshots, so it must equal the time of the last transition.
                 instance.since_ms = context.timestamp_ms;
             }
             (from, instance.revision, instance.version)
@@ -256,7 +256,7 @@ impl Registry {
         }
     }
 
-    /// Makes a transition of an instance. Keeps the counts and the indexes right, and tells the feed.
+    /// Applies `change` to an instance, updates the counts and the indexes, and adds an event to the feed.
     pub(crate) fn change<T>(
         &mut self,
         machine: &Arc<str>,
@@ -280,7 +280,7 @@ impl Registry {
         result
     }
 
-    /// Adds a rejection to the history of an instance. This changes no index.
+    /// Adds a rejection to the history of an instance. The secondary indexes need no update.
     fn refuse(&mut self, machine: &Arc<str>, id: &str, refuse: impl FnOnce(&mut Instance, &Limits)) {
         let found = self.machines.get_mut(machine).expect("the machine of an instance stays");
         let (_, shared) = found.instances.get_mut(id).expect("only an existing instance refuses");
@@ -295,7 +295,7 @@ impl Registry {
     pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str) -> Meter {
         let meter = Meter::default();
         if self.agenda.next_due().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
-            // Mostly no timeout has passed. Then the instance need not be looked up.
+            // Fast path: usually no timeout has expired, so the instance need not be looked up.
             return meter;
         }
         let Some(found) = self.machines.get(machine) else { return meter };
@@ -316,7 +316,7 @@ impl Registry {
         meter
     }
 
-    /// Handles the timeouts that have passed: a limited number, and fewer if their guards cost much. The next entry goes on.
+    /// Handles a limited number of expired timeouts, and fewer if their guards are expensive. Later log entries handle the rest.
     pub(crate) fn time_out_due(&mut self, context: &Context) {
         let work = Meter::new(COMMAND_COST_MAX);
         for _ in 0..TIMEOUTS_LEN_MAX {
@@ -335,7 +335,7 @@ impl Registry {
         assert!(is_new, "nobody adds an instance that exists");
     }
 
-    /// Adds an instance of a snapshot, but not to the indexes. False if its id is there already.
+    /// Adds an instance without updating the secondary indexes. Returns false if the id exists already.
     pub(crate) fn restore_instance(
         &mut self,
         definition: &Definition,
@@ -348,7 +348,7 @@ impl Registry {
         machine.instances.insert(id, instance).is_none()
     }
 
-    /// Deletes an instance with its history, and tells the feed.
+    /// Deletes an instance with its history, and adds an event to the feed.
     pub(crate) fn end_instance(&mut self, machine: &Arc<str>, id: &str, stamp: Stamp) {
         let (definition, id, instance) = self.delete_instance(machine, id);
         self.feed.tell_deletion(&definition, &id, &instance, stamp);
@@ -379,7 +379,7 @@ impl Registry {
         self.agenda.bytes + self.definitions_bytes
     }
 
-    /// The users and programs that may use the cluster. This copy does not change.
+    /// A copy of the table of principals. Later commands do not affect the copy.
     pub fn principals(&self) -> Principals {
         self.principals.clone()
     }
@@ -393,7 +393,7 @@ impl Registry {
         Reply::Table(TableChanged { outcome, index, term })
     }
 
-    /// The receivers of events. This copy does not change.
+    /// A copy of the table of webhooks. Later commands do not affect the copy.
     pub fn hooks(&self) -> Hooks {
         self.hooks.clone()
     }
@@ -460,10 +460,10 @@ pub(crate) fn reject(context: &Context, reason: Reason, instance: Option<Instanc
     Reply::Rejected(Rejected { reason, instance, index, term })
 }
 
-/// The event of a transition by force. No event can have this name.
+/// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
 
-/// The maximum number of timeouts that one entry of the log handles, so that proposals do not wait for more.
+/// The maximum number of timeouts that one log entry handles. It bounds the time that proposals wait.
 const TIMEOUTS_LEN_MAX: usize = 1_000;
 
 impl Registry {
@@ -474,7 +474,7 @@ impl Registry {
             CheckError::Malformed { .. } => Reason::Malformed,
             CheckError::TooLarge { .. } => Reason::TooLarge,
         });
-        // An older release could not read the command, so in a cluster with a lower level it is refused everywhere.
+        // Every node refuses a command above the cluster's feature level, because nodes of an older release could not read it.
         let refusal = refusal.or((command.level() > context.level).then_some(Reason::Malformed));
         match (command, refusal) {
             (Command::Define { canonical_json, hash }, None) => self.define(context, &canonical_json, hash),
@@ -554,7 +554,7 @@ impl StateMachine for Registry {
             machines: self.machines.clone(),
             instances: self.instances,
             principals: self.principals.clone(),
-            // The next start computes it again.
+            // The indexes are not stored: `restore` rebuilds them.
             agenda: Agenda::default(),
             definitions_bytes: 0,
             feed: self.feed.clone(),

@@ -14,39 +14,39 @@ use crate::wire::{Fields, Writer, fail};
 /// The reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// To `Define`.
+    /// The reply to `Define`.
     Defined(Defined),
-    /// To `Create`: the instance was created.
+    /// Reply to `Create`: the instance was created.
     Created(Created),
-    /// To `Propose`: the instance has moved.
+    /// Reply to `Propose`: the instance has made a transition.
     Committed(Committed),
-    /// To `Propose`: the current state ignores the event.
+    /// Reply to `Propose`: the current state ignores the event.
     Ignored(Ignored),
-    /// To `Create` and `Propose`: nothing has changed.
+    /// The command was rejected.
     Rejected(Rejected),
-    /// To `Access` and `Hook`.
+    /// The reply to `Access` and `Hook`.
     Table(TableChanged),
-    /// To `Take`: an instance has moved.
+    /// Reply to `Take`: an instance was found and has made the transition.
     Taken(TakenReply),
-    /// To `Take`: there is no such instance now.
+    /// Reply to `Take`: no matching instance was found.
     Nothing {
         /// The log index of the command.
         index: u64,
-        /// The term of that entry.
+        /// The term of the log entry at `index`.
         term: u64,
     },
-    /// To `Delete`: the instance is gone.
+    /// Reply to `Delete`: the instance was deleted.
     Deleted(Deleted),
-    /// To `Transact`.
+    /// The reply to `Transact`.
     Transacted(Transacted),
-    /// To `Drop`: the machine is gone.
+    /// Reply to `Drop`: the machine was deleted.
     Dropped {
         /// The log index of the command.
         index: u64,
-        /// The term of that entry.
+        /// The term of the log entry at `index`.
         term: u64,
     },
-    /// To `Migrate`.
+    /// The reply to `Migrate`.
     Migrated(Migrated),
 }
 
@@ -55,17 +55,17 @@ pub enum Reply {
 pub struct Migrated {
     /// The newest version, to which the instances have moved.
     pub version: u64,
-    /// The number of instances that have moved.
+    /// The number of instances that were migrated.
     pub moved: u64,
-    /// The number of instances that could not move.
+    /// The number of instances that could not be migrated.
     pub failed: u64,
-    /// The id of the first one of these, and the reason.
+    /// The id of the first instance that could not be migrated, and the reason.
     pub failure: Option<(String, Rejected)>,
-    /// What the next command must name as `after`. `None`: there are no more instances of older versions after this.
+    /// The cursor to pass as `after` in the next `Migrate` command. `None`: no instances are left to try.
     pub next: Option<String>,
     /// The log index of the command.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
@@ -74,42 +74,42 @@ pub struct Migrated {
 pub struct Transacted {
     /// The reply to each step; after a failure only to the step that failed.
     pub replies: Vec<Reply>,
-    /// The step that was rejected, from 0. Then nothing has happened.
+    /// The position of the rejected step, from 0. If it is set, the whole transaction was rolled back.
     pub failed: Option<u64>,
     /// The log index of the command.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
-/// The instance that was taken.
+/// The instance that a `Take` command has selected, and its transition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakenReply {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// The id.
+    /// The id of the instance.
     pub id: String,
-    /// The transition.
+    /// The transition that the instance has made.
     pub committed: Committed,
-    /// The context after it: a JSON object. `None`: it is large, and the caller must read it.
+    /// The context after the transition, as a JSON object. `None`: the context is too large for a reply, and the caller must read it separately.
     pub context: Option<String>,
 }
 
-/// The answer to `Access` and `Hook`: changes of small tables.
+/// The reply to `Access` and `Hook`, which change the table of principals and the table of hooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableChanged {
-    /// The outcome.
+    /// Whether the table was changed, or why not.
     pub outcome: TableOutcome,
     /// The log index of the command.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
 /// The answer to `Define`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Defined {
-    /// The outcome.
+    /// Whether the definition was added, or why not.
     pub outcome: DefineOutcome,
     /// The name of the machine; empty if the definition is invalid.
     pub machine: String,
@@ -119,14 +119,14 @@ pub struct Defined {
     pub hash: Hash,
     /// The log index of the command.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
 /// The outcome of `Define`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DefineOutcome {
-    /// The definition was added. New instances follow it.
+    /// The definition was added. New instances use it.
     New,
     /// The registry had the same definition before.
     Unchanged,
@@ -137,10 +137,10 @@ pub enum DefineOutcome {
     },
     /// There is a newer version already.
     NotNewer {
-        /// The newest version.
+        /// The newest version of the machine.
         latest: u64,
     },
-    /// The definition does not have the hash in the command.
+    /// The hash in the command does not match the definition.
     HashMismatch {
         /// The hash of the definition.
         actual: Hash,
@@ -149,12 +149,12 @@ pub enum DefineOutcome {
     Invalid,
     /// The registry has reached its limit of definitions.
     LimitReached {
-        /// The limit.
+        /// The maximum number of definitions.
         definitions_max: usize,
     },
-    /// Instances and definitions take as much memory as they may.
+    /// The instances and definitions have reached the memory limit.
     Full {
-        /// The limit, in bytes.
+        /// The memory limit, in bytes.
         bytes_max: u64,
     },
 }
@@ -163,22 +163,22 @@ pub enum DefineOutcome {
 /// [`Registry::allowed`](crate::Registry::allowed) gives this list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejected {
-    /// The reason.
+    /// The reason for the rejection.
     pub reason: Reason,
     /// The state of the instance, if it exists.
     pub instance: Option<InstanceState>,
     /// The log index of the command.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the log entry at `index`.
     pub term: u64,
 }
 
 /// The state of an instance after a rejection: unchanged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstanceState {
-    /// The state.
+    /// The current state of the instance.
     pub state: String,
-    /// The revision.
+    /// The revision of the instance: 1 at the creation, one more for each transition.
     pub revision: u64,
     /// The version of the definition.
     pub version: u64,

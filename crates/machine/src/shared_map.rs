@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// See the comment of this file.
+/// A sorted map that is cheap to clone: clones share their chunks of entries (copy-on-write).
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMap<V> {
     /// The chunks by the lowest id that they may have. Invariant: the first chunk has the empty id as its key. Each chunk has the ids from its key up to the
@@ -33,7 +33,7 @@ impl<V: Clone> SharedMap<V> {
         chunk.get(id)
     }
 
-    /// The entry with this id, to change it, and the stored id.
+    /// Returns the stored id and a mutable reference to its value.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<(&Arc<str>, &mut V)> {
         let (_, chunk) = self.chunks.range_mut::<str, _>(up_to(id)).next_back()?;
         Arc::make_mut(chunk).range_mut::<str, _>(up_to(id)).next_back().filter(|(found, _)| ***found == *id)
@@ -64,7 +64,7 @@ impl<V: Clone> SharedMap<V> {
         let removed = Arc::make_mut(chunk).remove_entry(id)?;
         self.len -= 1;
         if chunk.is_empty() && !lowest.is_empty() {
-            // The chunk before it takes its ids.
+            // Remove the empty chunk. The previous chunk takes over its range of ids.
             let lowest = Arc::clone(lowest);
             self.chunks.remove(&lowest);
         }

@@ -1,8 +1,8 @@
 //! Signed proposals. The command is the signed text and the signature, and the registry reads the proposal from the text. So a node that forwards or logs
 //! the command can change no part of it, and the history keeps the proof.
 //!
-//! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every node. `apply` alone decides about the time limit and
-//! repeated requests: a copy that arrives late gets the answer to the first copy.
+//! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every node. Only `apply` checks for expiry and
+//! duplicates, so a retry that arrives after the expiry still gets the original reply.
 
 use quorate_api::access::Role;
 use quorate_api::header::check_key;
@@ -35,13 +35,13 @@ pub struct SignedProposal {
 pub struct Statement {
     /// The principal that signed.
     pub by: String,
-    /// The cluster.
+    /// The id of the cluster for which the proposal was signed.
     pub cluster: String,
     /// The idempotency key.
     pub key: String,
-    /// The time limit in milliseconds since 1970.
+    /// The time at which the signature expires, in milliseconds since 1970.
     pub until_ms: u64,
-    /// The proposal.
+    /// The proposal that the signed text contains.
     pub proposal: Proposal,
 }
 
@@ -52,30 +52,30 @@ pub(crate) struct Signed {
     pub(crate) public_key: [u8; 32],
 }
 
-/// The reason why a signed proposal is refused. The log holds the number of a variant, so a new one stands at the end.
+/// The reason why a signed proposal is refused. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SignatureFault {
     /// The principal is unknown or has no key.
     #[error("the signer has no key in this cluster, or it was revoked: `quorate key create NAME` makes one")]
     UnknownKey,
-    /// The signature does not belong to the text and the key.
+    /// The signature does not match the text and the signer's public key.
     #[error(
         "the signature does not fit the text and the key of the signer: sign the exact bytes that you send"
     )]
     Invalid,
-    /// The text names another cluster.
+    /// The proposal was signed for another cluster.
     #[error("the proposal was signed for another cluster: sign it with a key that was made for this one")]
     OtherCluster,
     /// The principal may not propose to this machine.
     #[error("the signer does not have the role proposer for this machine: ask an operator for it")]
     NoRole,
-    /// The time limit has passed.
+    /// The signature has expired.
     #[error("the time limit of the signature has passed: sign the proposal again")]
     Expired,
     /// The request id does not belong to the signed text.
     #[error("the request id is not the signed one: send the proposal through the HTTP interface")]
     OtherRequest,
-    /// The history of the instance has this text already.
+    /// A replay: the history of the instance already contains the same signed text.
     #[error("this signed proposal was applied before: for another transition sign a new one")]
     Repeated,
 }
@@ -106,7 +106,7 @@ impl SignedProposal {
     /// Reads the text and checks its form, but not the signature.
     ///
     /// # Errors
-    /// The first fault.
+    /// The first check that fails.
     pub fn read(&self) -> Result<Statement, CheckError> {
         at_most("the signed text", self.text.len(), SIGNED_BYTES_MAX)?;
         let malformed = |detail: String| CheckError::Malformed { detail: format!("signed text: {detail}") };
@@ -127,10 +127,10 @@ impl SignedProposal {
         Ok(Statement { by, cluster, key, until_ms, proposal })
     }
 
-    /// Checks the signature, and that its principal may propose this. Returns the key.
+    /// Checks the signature, the cluster id, and that the signer may propose to the machine. Returns the signer's public key.
     ///
     /// # Errors
-    /// The first fault.
+    /// The first check that fails.
     pub fn verify(&self, statement: &Statement, table: &Principals) -> Result<[u8; 32], SignatureFault> {
         let signer = table.get(&statement.by).and_then(|signer| Some((signer, signer.key.as_ref()?)));
         let (signer, key) = signer.ok_or(SignatureFault::UnknownKey)?;
@@ -149,7 +149,7 @@ impl SignedProposal {
 }
 
 impl Statement {
-    /// The request id under which the cluster keeps the answer. It belongs to the signer and the signed key, so a copy gets the first answer.
+    /// The request id, derived from the signer and the signed idempotency key. A retry has the same id, so it gets the original reply.
     pub fn request_id(&self) -> RequestId {
         let hash = Sha256::new().chain_update(PURPOSE).chain_update([0]).chain_update(&self.by);
         let hash = hash.chain_update([0]).chain_update(&self.key).finalize();

@@ -8,7 +8,7 @@
 //!            3 instance: id, state, history; context, timeout and time in the state (from feature level 3 on)
 //!            4 end: the number of definitions and instances, and of principals if there are any
 //!            5 principal (from feature level 2 on): name, roles, hash of the token, public key
-//!            6 feed (from feature level 4 on): first the place of the newest event that is gone, then events
+//!            6 feed (from feature level 4 on): first the position of the newest evicted event, then events
 //!            7 hook (from feature level 4 on)
 //! ```
 //! Without the end record a snapshot is incomplete. The file of the snapshot has its own checksum.
@@ -48,7 +48,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum size of a record, in bytes. An instance with a full history is much smaller.
 const RECORD_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
-/// Writes a registry.
+/// Writes the registry as a snapshot.
 pub(crate) fn write(registry: &Registry, out: &mut dyn Write) -> io::Result<()> {
     let out = &mut BufWriter::with_capacity(BUFFER_BYTES, out);
     out.write_all(&MAGIC)?;
@@ -104,7 +104,7 @@ fn record(
     out.write_all(buffer)
 }
 
-/// Reads a registry, and no byte after it. An inconsistent snapshot is refused.
+/// Reads a registry from a snapshot, without reading past its end record. An inconsistent snapshot is refused.
 pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry> {
     let mut magic = [0; MAGIC.len()];
     source.read_exact(&mut magic)?;
@@ -135,7 +135,7 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
 /// The number of definitions and instances in a snapshot, from its last bytes: they are the end record. `None` if
 /// there is none.
 pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
-    // The length of the record is not known, but a smaller one cannot match: no record of two numbers has three zeros in a row.
+    // Try each possible length of the end record. A shorter length cannot match: its prefix has three zero bytes in a row, the record does not.
     (0..=last_bytes.len().checked_sub(4)?).find_map(|length| {
         let (prefix, record) = last_bytes[last_bytes.len().checked_sub(length + 4)?..].split_at(4);
         if prefix != u32::try_from(length).ok()?.to_le_bytes() {
@@ -151,7 +151,7 @@ pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
 struct Restoring {
     registry: Registry,
     definitions: u64,
-    /// The machine of the next instances.
+    /// The machine to which the following instance records belong.
     machine: Option<Arc<str>>,
 }
 
@@ -281,7 +281,7 @@ fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
     }
 }
 
-// The numbers of other causes among the events of a history.
+// The codes of transitions that no event has caused. They are above the codes of all events.
 const TIMEOUT: u64 = 1 << 16 | 1;
 const FORCE: u64 = 1 << 16 | 2;
 const MIGRATION: u64 = 1 << 16 | 3;
@@ -302,7 +302,7 @@ impl Places<'_> {
         state.map(StateId).ok_or_else(|| fail("an unknown state"))
     }
 
-    /// The values of the declared fields. Values of another definition would break its expressions.
+    /// Decodes a context and checks each value against its declared field, because expressions rely on the declared types.
     fn context(&self, version: u64, mut rest: &[u8]) -> Result<Box<[Data]>, DecodeError> {
         let fields = self.definition(version)?.context();
         let values = fields.iter().map(|field| {

@@ -23,8 +23,8 @@ pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str
     best.map(|(_, candidate)| candidate)
 }
 
-/// The number of edits (insert, delete, replace, swap two neighbours) between two words whose lengths differ by at most `edits_max`. More than
-/// `edits_max` stands for all larger numbers.
+/// The number of edits (insert, delete, replace, swap two neighbours) between two words whose lengths differ by at most `edits_max`. A result above
+/// `edits_max` is not exact.
 ///
 /// Nodes compare names when they apply a proposal, so this must be quick. It looks only at cells that are at most `edits_max` beside the diagonal
 /// of the table, and ends as soon as two rows show only larger numbers.
@@ -58,7 +58,7 @@ fn distance(a: &[char], b: &[char], edits_max: usize) -> usize {
 /// The maximum length of a name. Longer words are not compared.
 const WORD_CHARS_MAX: usize = 64;
 const EDITS_MAX: usize = 3;
-/// One cell for each letter of the longest candidate, and one before the first letter.
+/// The length of a row of the edit distance table: one cell for each letter of the longest candidate, plus one.
 const ROW_LEN: usize = WORD_CHARS_MAX + EDITS_MAX + 1;
 
 #[cfg(test)]

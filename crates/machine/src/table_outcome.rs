@@ -1,9 +1,9 @@
 //! The outcome of a change to the table of principals or the table of hooks.
 
-/// The outcome of `Access` and `Hook`.
+/// The outcome of a command that changes the table of principals (`Access`) or of hooks (`Hook`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TableOutcome {
-    /// The table is as wanted.
+    /// The change was applied, or the table already had the requested content.
     Done,
     /// There is another principal with this name or this token.
     Exists,
@@ -11,7 +11,7 @@ pub enum TableOutcome {
     Unknown,
     /// The table is full.
     LimitReached {
-        /// The limit.
+        /// The maximum number of entries in the table.
         len_max: usize,
     },
     /// The command is invalid, or the cluster does not have the table yet. The caller should have checked this.

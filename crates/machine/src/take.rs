@@ -1,4 +1,4 @@
-//! Commands that do not name the transition of one instance: take the oldest instance of a state, delete an instance, delete a machine.
+//! The commands `Take` (propose an event to the oldest instance in a state), `Delete` (delete an instance) and `Drop` (delete a machine).
 
 use std::sync::Arc;
 
@@ -20,17 +20,17 @@ use crate::registry::{Registry, reject, state_of};
 use crate::reply::{Reply, TakenReply};
 use crate::suggest::did_you_mean;
 
-/// The number of instances that one command looks at, so that other commands do not wait for more.
+/// The maximum number of instances that one `Take` command examines. It bounds the time that other commands wait.
 const LOOKS_MAX: usize = 1_000;
 
-/// The largest context in the reply to a take, in bytes.
+/// The largest context in the reply to a `Take` command, in bytes.
 const CONTEXT_BYTES_MAX: usize = 4 << 10;
 
-/// An instance with its event and its next state.
+/// The instance that a `Take` command selects: its id, the number of the event, and the result of the transition.
 type Candidate = (Arc<str>, Option<u16>, Step);
 
 impl Registry {
-    /// Moves the oldest instance for which the event is possible.
+    /// Applies the event to the oldest instance in the requested state that can accept it.
     pub(crate) fn take(&mut self, context: &Context, take: Take) -> Reply {
         let Some(machine) = self.machines.get(take.machine.as_str()) else {
             return self.unknown_machine(context, &take.machine);
@@ -40,7 +40,7 @@ impl Registry {
             return reject(context, reason, None);
         }
         let name = latest.shared_name();
-        // An instance whose timeout has passed is not in this state any more.
+        // Handle expired timeouts first, because they move instances into and out of the requested state.
         self.time_out_due(context);
         let (actor, now_ms) = (context.actor.as_deref(), context.timestamp_ms);
         let (id, event, step) = match self.candidate(&take, actor, now_ms) {
@@ -55,12 +55,12 @@ impl Registry {
         let instance = machine.instances.get(&id).expect("it has just moved");
         let values = fields::to_json(machine.definition_of(instance).context(), &instance.context);
         let context = serde_json::Value::Object(values).to_string();
-        // The cluster keeps replies for retries, so a large one would make others leave early.
+        // Omit a large context: the cluster keeps replies for retries, and a large reply would evict others early.
         let context = Some(context).filter(|context| context.len() <= CONTEXT_BYTES_MAX);
         Reply::Taken(TakenReply { machine: name.to_string(), id: id.to_string(), committed, context })
     }
 
-    /// Whether a take would get an instance at this time, or a rejection. A call that waits asks this, so that it writes nothing in vain.
+    /// Whether a `Take` command would now get an instance or a rejection. A waiting request checks this first, to avoid useless log entries.
     pub fn would_take(&self, take: &Take, actor: Option<&str>, now_ms: u64) -> bool {
         let refused =
             self.machines.get(take.machine.as_str()).is_none_or(|machine| refusal(machine, take).is_some());
@@ -147,7 +147,7 @@ impl Registry {
     }
 }
 
-/// The reason why a take can never get an instance.
+/// The reason why a `Take` command can never get an instance.
 fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
     let (latest, Take { state, event, condition, .. }) = (machine.latest(), take);
     if let Err(what) = Condition::new(condition.as_deref(), machine, 0) {
@@ -161,7 +161,7 @@ fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
         let close = did_you_mean(event, latest.events().take(SUGGESTIONS_FROM_MAX)).map(str::to_owned);
         return Some(Reason::UnknownEvent { event: event.clone(), close });
     };
-    // Instances of older versions may still take it.
+    // Older versions may handle the event differently, so do not refuse while they have instances in the state.
     if places.iter().any(|(version, _)| *version != latest.version()) {
         return None;
     }
@@ -174,7 +174,7 @@ fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
 }
 
 impl Machine {
-    /// The places with instances in a state of this name.
+    /// The (version, state) pairs that have instances in a state with this name.
     pub(crate) fn places(&self, state: &str) -> Vec<(u64, StateId)> {
         let place = |(version, counts): (&u64, &Vec<u64>)| {
             let state = self.versions.get(version)?.state(state)?;
@@ -183,7 +183,7 @@ impl Machine {
         self.counts.iter().filter_map(place).collect()
     }
 
-    /// All places with instances.
+    /// All (version, state) pairs that have instances.
     pub(crate) fn all_places(&self) -> Vec<(u64, StateId)> {
         let of_version = |(version, counts): (&u64, &Vec<u64>)| {
             let definition = &self.versions[version];

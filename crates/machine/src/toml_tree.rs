@@ -1,4 +1,4 @@
-//! Parses TOML into a tree with places. The library reports every syntax error and every duplicate key.
+//! Parses TOML into a tree with source positions. The `toml` crate reports every syntax error and every duplicate key.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -6,7 +6,7 @@ use toml::de::{DeTable, DeValue};
 use crate::diagnostic::{Report, Span};
 use crate::value::{DEPTH_MAX, Item, Member, Trail, Value};
 
-/// Parses a TOML document. After a syntax error there is no tree, because the incomplete tree would lead to wrong faults. After duplicate keys there is one.
+/// Parses a TOML document. `None` after a syntax error, because a partial tree would cause false errors. Duplicate keys are only reported.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     let (document, errors) = DeTable::parse_recoverable(source);
     let mut whole = true;
@@ -52,7 +52,7 @@ impl Reader<'_> {
 
     fn item(&mut self, spanned: Spanned<DeValue<'_>>, depth: usize, key_span: Span) -> Item {
         let span = match span_of(&spanned) {
-            // A table that comes from a dotted key has no place. It gets the place of the key.
+            // A table that comes from a dotted key has no position. It gets the position of the key.
             Span { start: 0, end: 0 } => key_span,
             span => span,
         };

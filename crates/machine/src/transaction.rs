@@ -13,7 +13,7 @@ use crate::registry::{Registry, reject};
 use crate::reply::{Reply, Transacted};
 
 impl Registry {
-    /// Decides the steps one after the other. If one is rejected, the instances are as before.
+    /// Applies the steps in order. If a step is rejected, all earlier steps are rolled back.
     pub(crate) fn transact(&mut self, context: &Context, steps: Vec<Command>) -> Reply {
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         let (mut before, mut replies, work) = (Vec::new(), Vec::new(), Meter::new(COMMAND_COST_MAX));
@@ -30,7 +30,7 @@ impl Registry {
                     before.push(self.image(machine, id));
                     self.propose(context, proposal, |data| Stamp::new(context, data), &meter)
                 }
-                // The check of the command lets no other step through.
+                // `Command::check` allows only creations and proposals as steps.
                 Command::Define { .. }
                 | Command::Signed(_)
                 | Command::Take(_)
@@ -57,7 +57,7 @@ impl Registry {
         Reply::Transacted(Transacted { replies, failed: None, index, term })
     }
 
-    /// An instance as it is now.
+    /// Saves the current value of an instance for a rollback.
     fn image(&self, machine: &str, id: &str) -> Image {
         let instance = self.machines.get(machine).and_then(|machine| machine.instances.get(id)).cloned();
         Image { machine: machine.to_owned(), id: id.to_owned(), instance }
@@ -76,7 +76,7 @@ impl Registry {
     }
 }
 
-/// An instance before a step; `None` if there was none.
+/// The value of an instance before a step, for a rollback. `instance` is `None` if the instance did not exist.
 struct Image {
     machine: String,
     id: String,

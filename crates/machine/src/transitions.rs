@@ -13,7 +13,7 @@ use crate::validate::{States, description, meta, named};
 use crate::value::{Item, Member, Value};
 use crate::wording::{join, shown};
 
-/// The maximum number of alternatives of one event.
+/// The maximum number of alternative transitions for one event.
 const ALTERNATIVES_MAX: usize = 16;
 /// The maximum number of roles of a transition.
 const ROLES_MAX: usize = 16;
@@ -21,7 +21,7 @@ const ROLES_MAX: usize = 16;
 pub(crate) const TIMEOUT_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
 
 impl States<'_, '_> {
-    /// The events under `on`.
+    /// Reads the events under the key `on`, with their transitions.
     pub(crate) fn reactions(&mut self, on: &Member, path: &str) -> Reactions {
         let Some(members) = object(&on.item, path, self.report) else { return Vec::new() };
         let mut reactions = Vec::with_capacity(members.len());
@@ -48,7 +48,7 @@ impl States<'_, '_> {
         reactions
     }
 
-    /// One transition, or an array of alternatives.
+    /// Reads one transition, or an array of alternative transitions.
     fn transitions(&mut self, member: &Member, path: &str, names: Names<'_>) -> Vec<DraftTransition> {
         let Value::Array(items) = &member.item.value else {
             return self.transition(&member.item, member.key_span, path, names).into_iter().collect();
@@ -175,7 +175,7 @@ impl States<'_, '_> {
         assignments
     }
 
-    /// An expression of this type. Null fits an optional field.
+    /// Parses an expression that must have the type `wanted`. Null is accepted too, for optional fields.
     fn expression(
         &mut self,
         item: &Item,
@@ -200,7 +200,7 @@ impl States<'_, '_> {
         }
     }
 
-    /// `limit`: how many instances may be in the state.
+    /// Reads the key `limit`: how many instances may be in the state.
     pub(crate) fn limit(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
         let Some(found) = find(members, "limit") else { return };
         let path = join(path, "limit");
@@ -226,7 +226,7 @@ impl States<'_, '_> {
         draft.limit = Some(limit);
     }
 
-    /// `retain`: a final state keeps its instances for this time.
+    /// Reads the key `retain`: how long an instance stays in a final state before it is deleted.
     pub(crate) fn retain(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
         let Some(found) = find(members, "retain") else { return };
         let path = join(path, "retain");
@@ -247,7 +247,7 @@ impl States<'_, '_> {
         }
     }
 
-    /// `timeout` and `onTimeout`.
+    /// Reads the keys `timeout` and `onTimeout` of a state. They must appear together.
     pub(crate) fn timeout(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
         let (timeout, then) = (find(members, "timeout"), find(members, "onTimeout"));
         let (Some(timeout), Some(then)) = (timeout, then) else {
@@ -294,7 +294,7 @@ impl States<'_, '_> {
                 self.report.fault(timeout.item.span, &timeout_path, message, None);
                 None
             }
-            // `15` or `15 min` would be an expression, and mean 15 ms or nothing.
+            // Report `15` and `15 min` as invalid durations. Parsed as expressions, they would mean 15 ms and a syntax error.
             None if text.starts_with(|c: char| c.is_ascii_digit())
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.') =>
             {
@@ -331,7 +331,7 @@ impl States<'_, '_> {
     }
 }
 
-/// Reports a mistake in an expression at its place in the source. If the source has escape sequences, the place is the whole text.
+/// Reports an error in an expression at its position in the source. If the string has escape sequences, the whole string is marked.
 fn report_mistake(report: &mut Report, item: &Item, text: &str, path: &str, mistake: Mistake) {
     let Mistake { start, end, what, hint } = mistake;
     let quoted = item.span.end.saturating_sub(item.span.start) == text.len() + 2;

@@ -150,7 +150,7 @@ fn initial(
         return None;
     };
     let name = string(&found.item, "initial", report)?;
-    // Missing states are reported already.
+    // If `states` is missing, that fault was reported already.
     if states.is_some() && !names.clone().any(|state| state == name) {
         let message = format!("`initial` names the unknown state {}", shown(name));
         let hint = report.suggestion(name, names);
@@ -160,9 +160,9 @@ fn initial(
     Some(name.to_owned())
 }
 
-/// The parts with transitions.
+/// The parts of a definition that refer to states: machine-wide transitions, the states themselves, and the migration.
 struct Parts {
-    /// The common transitions.
+    /// The machine-wide transitions, for states that do not handle the event themselves.
     on: Reactions,
     states: Vec<DraftState>,
     migration: Option<Migration>,
@@ -347,7 +347,7 @@ pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> 
     }
 }
 
-/// The place for missing keys: the first line of the document.
+/// The position at which missing top-level keys are reported: the start of the document.
 fn root_span(root: &Item) -> Span {
     Span { start: root.span.start, end: root.span.start }
 }

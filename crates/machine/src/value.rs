@@ -1,4 +1,4 @@
-//! The tree for TOML and JSON. Every key and value has its place in the source, so that the same rules can report faults for both languages.
+//! The syntax tree for both TOML and JSON. Every key and value has its source position, so one validator can report faults for both formats.
 
 use crate::diagnostic::Span;
 use crate::format::Format;
@@ -7,7 +7,7 @@ use crate::wording::join;
 /// The maximum nesting of arrays and objects.
 pub(crate) const DEPTH_MAX: usize = 64;
 
-/// A value and its place.
+/// A value and its position in the source.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Item {
     pub(crate) value: Value,
@@ -24,7 +24,7 @@ pub(crate) enum Value {
     Array(Vec<Item>),
     /// Members in the order of the source. Invariant: no duplicate keys, because the parsers report and skip them.
     Object(Vec<Member>),
-    /// A value with a fault that the parser has reported already. The rules ignore it.
+    /// A value with a fault that the parser has reported already. Validation ignores it.
     Faulty,
 }
 
@@ -50,13 +50,13 @@ impl Value {
         }
     }
 
-    /// A string without a place in a source.
+    /// Builds a string value.
     pub(crate) fn string(text: &str) -> Value {
         Value::String(text.to_owned())
     }
 }
 
-/// The name of an object in each language.
+/// The word for an object in error messages: "a table" in TOML, "an object" in JSON.
 pub(crate) fn object_word(format: Format) -> &'static str {
     match format {
         Format::Toml => "a table",
@@ -70,12 +70,12 @@ impl From<Value> for Item {
     }
 }
 
-/// A member without a place in a source.
+/// Builds a key-value pair that has no source position.
 pub(crate) fn member(key: &str, value: Value) -> Member {
     Member { key: key.to_owned(), key_span: Span::default(), item: value.into() }
 }
 
-/// The path of a value. The text is built only for a fault, because a source may be deep and wide.
+/// The path of keys that leads to a value. It is formatted only when a fault is reported, because a source may have very many values.
 #[derive(Default)]
 pub(crate) struct Trail {
     parts: Vec<String>,

@@ -47,7 +47,7 @@ pub(crate) struct Fields<'a> {
     fields: [Option<&'a [u8]>; FIELDS],
 }
 
-/// The fields of this version have numbers below this one.
+/// All field numbers that this version knows are below this value.
 const FIELDS: usize = 16;
 /// From this number on, unknown fields are skipped.
 const SKIPPABLE: u8 = 64;

@@ -4,7 +4,7 @@ use crate::diagnostic::Report;
 use crate::format::Format;
 use crate::names::check_name;
 
-/// An assignment in the language of the source.
+/// Formats a key and its value for a hint, in the syntax of the source (TOML or JSON).
 pub(crate) fn assignment(report: &Report, key: &str, value: &str) -> String {
     match report.format {
         Format::Toml => format!("`{key} = {value}`"),

@@ -19,8 +19,8 @@ use crate::node::Node;
 
 /// A backup of the cluster: an iterator over the parts of its file, in order. Each part was checked.
 ///
-/// The parts are read from the disk, so the iterator blocks. The node keeps the file on its disk until this value is
-/// dropped, and takes no other backup before.
+/// The parts are read from the disk, so the iterator blocks. Until this value is dropped, the node keeps the file on its disk and refuses other
+/// backups.
 pub struct Backup {
     file: SnapshotFile<RealDisk>,
     /// The number of the next part.
@@ -32,7 +32,7 @@ pub struct Backup {
 /// Why there is no backup. A later attempt may succeed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The node reads another backup.
+    /// Another backup is being read from this node.
     #[error("another backup is being read from this node: try again when it has ended, or ask another node")]
     UnderWay,
     /// No leader has confirmed which writes the backup must hold.
@@ -52,7 +52,7 @@ pub enum BackupError {
 pub(crate) struct BackupSource {
     disk: RealDisk,
     options: SnapshotOptions,
-    /// One permit: each open backup keeps a file on the disk that the node has replaced.
+    /// Allows one backup at a time: an open backup keeps its snapshot file on disk even after the node has replaced the snapshot.
     permits: Arc<Semaphore>,
 }
 
@@ -164,5 +164,5 @@ fn replace_snapshot(inbox: &mpsc::Sender<Mail>) {
     let _ = inbox.try_send(Mail::Done(Input::SnapshotWanted { through: Index(u64::MAX) }));
 }
 
-/// The node replaces a snapshot at most every few seconds, so one of these attempts finds a file.
+/// How often a backup tries to open the newest snapshot, which may be replaced meanwhile. That happens at most every few seconds.
 const OPEN_TRIES: usize = 3;

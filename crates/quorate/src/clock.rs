@@ -52,14 +52,14 @@ impl Clock {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The present wall clock's time for a time of [`monotonic_us`](Self::monotonic_us).
+    /// Converts a time of [`monotonic_us`](Self::monotonic_us) to wall-clock time, based on the current wall clock.
     pub(crate) fn wall_at(&self, monotonic_us: u64) -> SystemTime {
         let age = Duration::from_micros(self.monotonic_us().saturating_sub(monotonic_us));
         SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH)
     }
 }
 
-/// A clock that is never set, in microseconds. `Instant` cannot be used: on Linux it stops while the machine sleeps.
+/// Reads a monotonic clock, in microseconds. `Instant` cannot be used: on Linux it stops while the machine sleeps.
 fn steady_us() -> u64 {
     let now = clock_gettime(STEADY);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);

@@ -40,13 +40,13 @@ pub struct Config {
     pub turn_len_max: usize,
     /// The largest command in bytes.
     pub command_bytes_max: usize,
-    /// The size of all commands on this node that wait for an answer, in bytes.
+    /// The most bytes of commands on this node that wait for an answer.
     pub pending_bytes_max: usize,
-    /// The size of all entries of a leader that are not committed yet, in bytes.
+    /// The most bytes of uncommitted entries that a leader holds.
     pub uncommitted_bytes_max: usize,
-    /// The size of the recent entries in memory, in bytes. Older entries are read from the log.
+    /// The most bytes of recent entries that are kept in memory. Older entries are read from the log.
     pub window_bytes_max: usize,
-    /// The size of the entries in one message to a peer, in bytes.
+    /// The size limit for the entries in one message to a peer, in bytes.
     pub append_bytes_max: usize,
     /// How many messages with entries one peer may leave unanswered.
     pub inflight_appends_max: usize,
@@ -67,10 +67,9 @@ pub struct Config {
     pub snapshot_send_bytes_per_second: u64,
     /// The size of the pieces in which a snapshot is checked and sent, in bytes.
     pub snapshot_piece_bytes: usize,
-    /// How far the timestamps of entries may differ from the wall clocks of a quorum. Timestamps decide when keys are
-    /// forgotten; safety does not depend on them. The default of a second covers ten heartbeats, the largest expected
-    /// age of a reported clock, and is a hundred times the difference of synchronised clocks. The log names a clock
-    /// that differs by more, with advice.
+    /// How far the timestamps of entries may differ from the wall clocks of a quorum. Safety does not depend on timestamps. The default of a second
+    /// covers ten heartbeats (the largest expected age of a clock reading from a peer), and is a hundred times the difference of synchronised clocks.
+    /// A clock that differs by more is logged, with advice.
     pub clock_skew_max: Duration,
     /// The newest version of the wire format that this node speaks. Each connection uses the newest version of both
     /// sides, so an upgrade needs no change of this setting. With a lower value the node behaves towards its peers
@@ -80,7 +79,7 @@ pub struct Config {
     /// ([`StateMachine::feature_level_max`](crate::StateMachine::feature_level_max)). The leader raises the level of
     /// the cluster only when each member reports a higher one. Until then all nodes can return to the older release.
     pub feature_level_max: Option<u16>,
-    /// The same for the rules of this library, which have a version of their own.
+    /// Like `feature_level_max`, but for the feature level of the Quorate library itself, not that of the state machine.
     pub engine_level_max: Option<u16>,
 }
 
@@ -250,7 +249,7 @@ impl Config {
         self.tick.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 
-    /// Converts a rate for a second to a rate for a tick, at least one.
+    /// Converts a rate per second to a rate per tick, at least one.
     pub(crate) fn per_tick(&self, per_second: u64) -> u64 {
         let tick_us = u64::try_from(self.tick.as_micros()).unwrap_or(u64::MAX);
         (per_second.saturating_mul(tick_us) / 1_000_000).max(1)

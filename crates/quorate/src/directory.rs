@@ -10,7 +10,7 @@ use quorate_core::types::NodeId;
 /// The known addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    /// This node.
+    /// The id of this node.
     node: Option<NodeId>,
     /// The addresses in the settings.
     settings: BTreeMap<NodeId, String>,
@@ -60,7 +60,7 @@ impl Directory {
         news
     }
 
-    /// The settings come first, because an operator can correct them.
+    /// The address of `node`. An address in the settings has priority, because an operator can correct it.
     fn address<'a>(&'a self, membership: &'a Membership, node: NodeId) -> Option<&'a str> {
         let known = self.settings.get(&node).or_else(|| membership.addresses.get(&node));
         known.or_else(|| self.introduced.get(&node)).map(String::as_str)

@@ -14,7 +14,7 @@ pub enum StartError {
     /// The node cannot listen on its address for peers.
     #[error("cannot listen for peers on {address}: {source}")]
     Listen {
-        /// The address.
+        /// The address on which the node tried to listen.
         address: String,
         /// The error of the operating system.
         source: std::io::Error,
@@ -23,9 +23,9 @@ pub enum StartError {
     /// by a newer binary, or is damaged.
     #[error("cannot use the data directory {}: {source}{}", .directory.display(), advice(.source))]
     Data {
-        /// The directory.
+        /// The path of the data directory.
         directory: PathBuf,
-        /// The reason, with advice.
+        /// Why the directory cannot be used.
         source: LogError,
     },
     /// The operating system refused a thread or random bytes.
@@ -41,18 +41,18 @@ pub enum StartError {
 /// Why a node stopped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The application stopped it.
+    /// The application stopped the node.
     #[error("the node was stopped")]
     Stopped,
     /// The disk failed. Acknowledged writes are safe on the quorum. This node must stop, because after a failed write
     /// the content of its disk is unknown. Repair or replace the disk, then start the node again.
     #[error("the disk failed, so the node stopped: {0}")]
     Disk(String),
-    /// A part of the node panicked: a defect in Quorate, or a panic in the state machine's `apply`. The other nodes
-    /// are not affected.
+    /// A part of the node panicked: a defect in Quorate, or a panic in the state machine's `apply`. A panic in `apply` usually also stops the other
+    /// nodes, when they apply the same command.
     #[error("the {part} panicked, so the node stopped: {message}")]
     Panicked {
-        /// The part.
+        /// The name of the thread or task that panicked.
         part: &'static str,
         /// The message of the panic.
         message: String,
@@ -62,7 +62,7 @@ pub enum NodeError {
         "the {part} has too many waiting jobs, so the node stopped: its disk or processor is too slow for the load"
     )]
     Behind {
-        /// The part.
+        /// The name of the thread whose queue is full.
         part: &'static str,
     },
     /// The cluster uses a feature level or a snapshot format that this binary does not understand. The node stopped
@@ -80,7 +80,7 @@ pub enum NodeError {
     Diverged {
         /// The index at which the difference was noticed. Its cause is earlier.
         index: u64,
-        /// The nodes with another state.
+        /// The nodes whose state differs from the state of this node.
         peers: Vec<u64>,
     },
     /// Another process was started on a copy of this node's data directory, and the other nodes accept that process.
@@ -95,12 +95,12 @@ pub enum NodeError {
     /// A part of the node ended without a reason. Reported only if no other cause is known.
     #[error("the {part} of the node ended")]
     Ended {
-        /// The part.
+        /// The name of the thread or task that ended.
         part: &'static str,
     },
 }
 
-/// The reason to stop after the log or a snapshot could not be read or written.
+/// Converts a read or write error of the log or a snapshot into the error that stops the node.
 #[allow(clippy::needless_pass_by_value)] // The shape that map_err wants.
 pub(crate) fn failed(error: LogError) -> NodeError {
     NodeError::Disk(error.to_string())

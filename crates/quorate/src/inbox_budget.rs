@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// from peers are not counted here: their sender limits them, and so does the budget of their connection.
 #[derive(Debug)]
 pub(crate) struct InboxBudget {
-    /// Commands in the inbox.
+    /// The bytes of the commands in the inbox.
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// Commands that have left the inbox and wait for their answers, after the last turn.
+    /// The bytes of the commands that have left the inbox and wait for their answers, as of the last turn.
     pending_bytes: AtomicUsize,
     pending_bytes_max: usize,
 }
@@ -23,7 +23,7 @@ impl InboxBudget {
         InboxBudget { bytes, bytes_max, pending_bytes, pending_bytes_max }
     }
 
-    /// Takes space for a command of `bytes`. Returns false and takes nothing if there is not enough.
+    /// Reserves `bytes` of the budget for a command. Returns false and reserves nothing if the command does not fit.
     pub(crate) fn take(&self, bytes: usize) -> bool {
         // No other memory depends on this sum, so relaxed ordering is sufficient. The sum cannot overflow, because
         // each refused caller takes at most the largest command and returns it at once.
@@ -37,7 +37,7 @@ impl InboxBudget {
         fits
     }
 
-    /// Returns the space of commands that the loop has taken out of the inbox, or that never entered it.
+    /// Releases the bytes of commands that the loop has taken out of the inbox, or that never entered the inbox.
     pub(crate) fn give_back(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "only what was taken from the inbox's budget is given back");

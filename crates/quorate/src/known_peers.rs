@@ -13,7 +13,7 @@ use crate::peers::KnownMembers;
 /// The files NODE and PEERS of a running node.
 pub(crate) struct KnownPeers {
     identity: Mutex<Identity<RealDisk>>,
-    /// The current start. It has a lock of its own, because `identity` stays locked while a file is written.
+    /// The id of this node's current start. It has a lock of its own, because `identity` stays locked while a file is written.
     start: Mutex<StartId>,
     welcome: Arc<KnownMembers>,
 }
@@ -28,7 +28,7 @@ impl KnownPeers {
         *self.start.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this node accepts a connection with `peer`. Writes down new facts about a member.
+    /// Checks whether this node accepts a connection with `peer`. Stores a member's incarnation and newest start in the file PEERS.
     pub(crate) fn check(&self, peer: NodeId, shown: Shown, opener: Opener) -> Result<(), PeerFault> {
         if !self.welcome.admits(peer) {
             return Err(PeerFault::UnknownNode);
@@ -36,8 +36,8 @@ impl KnownPeers {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let is_trusted = opener == Opener::ThisNode && self.welcome.names(peer);
         if !is_trusted && identity.known_incarnation(peer).is_none() {
-            // An entry in the file PEERS is never removed. So the file only names members to which this node has connected at the address in the
-            // log or in the settings: any other process can use the id of a future member.
+            // Accept the peer without storing it. Entries in PEERS are permanent, and any process can claim the id of a future member. So only
+            // members that this node has connected to, at the address in the log or the settings, are stored.
             return Ok(());
         }
         match identity.remember(peer, shown.incarnation, shown.start) {
@@ -48,7 +48,7 @@ impl KnownPeers {
         }
     }
 
-    /// Takes a new start with a higher number than `known`.
+    /// Gives this node a new start number above `known`, and stores it on disk.
     pub(crate) fn start_above(&self, known: u64) -> Result<(), StartError> {
         #[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits make a value")]
         let value = random_u128()? as u64;
@@ -64,7 +64,7 @@ impl KnownPeers {
     }
 }
 
-/// 128 bits from the operating system, for an incarnation, a start or a session.
+/// 128 random bits from the operating system, for an incarnation, a start or a session.
 pub(crate) fn random_u128() -> Result<u128, StartError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| StartError::System {

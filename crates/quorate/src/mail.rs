@@ -23,15 +23,15 @@ pub(crate) enum Mail {
     Propose(ProposalMail),
     /// A linearizable read of a caller.
     Read(ReadMail),
-    /// A read of the local state. The channel takes the time since the last contact with a leader.
+    /// A read of the local, possibly stale state. The loop sends the time since the last contact with a leader on the channel.
     ReadStale(ReadMail, oneshot::Sender<Option<Duration>>),
-    /// Messages of a peer in their order. Dropping `room` frees their part of the budget.
+    /// Messages of a peer, in order. Dropping `room` returns their bytes to the transport's budget for inbound messages.
     Received { from: NodeId, messages: Vec<PeerMessage>, room: Room },
     /// A result of another thread: a write, a batch or a read is complete, or messages to a peer were lost.
     Done(Input),
     /// A request of an operator to the cluster.
     Cluster(ClusterMail),
-    /// An event of the link for snapshots. The replica needs no event, because it requests missing pieces again.
+    /// A link event that the loop ignores, such as a reconnect of the snapshot link: the replica requests missing pieces again anyway.
     Nothing,
     /// The link to this peer is connected, and the peer has accepted the start with this number. Earlier messages may
     /// be lost.
@@ -92,8 +92,8 @@ type ReadOnce = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Sen
 pub(crate) struct AppliedPosition {
     /// The last applied entry.
     pub(crate) applied: EntryId,
-    /// The time of that entry in milliseconds since 1970; for a linearizable read, the time that the next entry would
-    /// get if that is later.
+    /// The timestamp of the last applied entry, in milliseconds since 1970. For a linearizable read: the timestamp that the next entry would get, if
+    /// that is later.
     pub(crate) timestamp_ms: u64,
 }
 

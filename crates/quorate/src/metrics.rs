@@ -38,30 +38,30 @@ impl SharedHistogram {
     }
 }
 
-/// The durations of a short time ago, for the status of the node: a disk that was slow a week ago may be fast now.
+/// A sliding window over a histogram of durations, for the status of the node: a disk that was slow a week ago may be fast now.
 #[derive(Debug)]
 pub(crate) struct Recent {
-    /// The counts at the last two marks, the older one first.
+    /// Copies of the histogram at the last two marks (points in time), the older one first. The window begins at the older mark.
     marks: [Histogram; 2],
     marked_at: Instant,
-    /// The shortest time between two marks.
+    /// The shortest time between two moves of the window.
     every: Duration,
-    /// The smallest number of durations between two marks: a percentile of few ones says little.
+    /// The window moves only after this many new durations, because a percentile of few samples is unreliable.
     count_min: u64,
 }
 
 impl Recent {
-    /// For the fsyncs of the last minutes.
+    /// A window over the fsync durations of the last minutes.
     pub(crate) fn fsyncs(now: Instant) -> Recent {
         Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(60), count_min: 100 }
     }
 
-    /// For the proposals of the last ten seconds.
+    /// A window over the commit latencies of the last five to ten seconds.
     pub(crate) fn proposals(now: Instant) -> Recent {
         Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(5), count_min: 0 }
     }
 
-    /// Sets a mark if the last one is old and enough durations have followed it.
+    /// Moves the window forward, if the time `every` has passed and at least `count_min` durations were added since the last move.
     pub(crate) fn mark(&mut self, now: Instant, total: impl FnOnce() -> Histogram) {
         if now.duration_since(self.marked_at) < self.every {
             return;
@@ -74,7 +74,7 @@ impl Recent {
         }
     }
 
-    /// The durations of `total` since the older mark.
+    /// The part of the histogram `total` that was recorded within the window.
     pub(crate) fn recent(&self, total: &Histogram) -> Histogram {
         let before = &self.marks[0];
         Histogram {
@@ -132,7 +132,7 @@ mod export {
     use super::{Exporter, Metrics};
     use crate::status::{NodeStatus, PeerStatus, role_number};
 
-    /// A histogram in the form of the library.
+    /// A histogram that `prometheus_client` can encode.
     #[derive(Debug)]
     struct Exported(Histogram);
 
@@ -265,7 +265,7 @@ mod export {
         }
     }
 
-    /// The ended leaderships of this node by reason.
+    /// Encodes how often this node stepped down as the leader, by reason.
     fn encode_step_downs(
         encoder: &mut DescriptorEncoder<'_>,
         replica: &ReplicaMetrics,
@@ -417,7 +417,7 @@ mod export {
         Ok(())
     }
 
-    /// Gauges are signed. A larger value is shown as the largest one.
+    /// Converts a value for a gauge, which is signed. Values above `i64::MAX` become `i64::MAX`.
     fn signed(value: u64) -> i64 {
         i64::try_from(value).unwrap_or(i64::MAX)
     }
@@ -447,7 +447,7 @@ mod tests {
         assert_eq!(percentile_us(&Histogram::default(), 99), 0);
     }
 
-    /// The percentiles were those since the start of the process, so the status of a long run hid a disk that had become slow.
+    /// Regression test: the percentiles covered all fsyncs since the process started, so after a long run the status hid a disk that had become slow.
     #[test]
     fn the_percentiles_of_the_status_forget_the_fsyncs_of_earlier_minutes() {
         let (shared, start) = (SharedHistogram::default(), Instant::now());

@@ -32,7 +32,7 @@ use crate::workers::APPLIER_QUEUE_LEN_MAX;
 /// slow reads never take the space of batches to apply.
 const READS_LEN_MAX: usize = APPLIER_QUEUE_LEN_MAX / 2;
 
-/// The first size of the buffer for a command, in bytes. Most commands fit, so the buffer rarely grows.
+/// The initial capacity of the buffer for a command, in bytes. Most commands fit, so the buffer rarely grows.
 const COMMAND_BYTES_ORDINARY: usize = 320;
 
 /// The settings of a node that is to be started. [`Node::builder`] creates it.
@@ -130,14 +130,13 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Skips the command of one entry on which `apply` panics; the entry would stop every node at every start. `name`
-    /// is the name `term:index:checksum` from the error of a node that panicked ([`NodeError::Panicked`]); it matches
-    /// no other entry. The proposal fails with [`ProposeError::Malformed`], also if the caller repeats it with its
-    /// request id.
+    /// Skips the command of one entry on which `apply` panics; the entry would stop every node at every start. `name` is the name
+    /// `term:index:checksum` from the error of a node that panicked ([`NodeError::Panicked`]); it matches no other entry. The proposal fails with
+    /// [`ProposeError::Malformed`], even if the caller repeats it with its request id.
     ///
-    /// Call it on all nodes, including nodes that join, until each node has a snapshot that covers the entry. A node
-    /// without it panics at the entry as before. If the command panicked on some nodes only, the states would differ:
-    /// the nodes compare their states, and the minority stops ([`NodeError::Diverged`]).
+    /// Call `skip_entry` on all nodes, including nodes that join, until each node has a snapshot that covers the entry. A node without the call
+    /// panics at the entry as before. If the command panicked on some nodes only, the states would differ: the nodes compare their states, and the
+    /// minority stops ([`NodeError::Diverged`]).
     #[must_use]
     pub fn skip_entry(mut self, name: impl Into<String>) -> Self {
         self.skipped.push(name.into());
@@ -187,14 +186,13 @@ impl Drop for Inner {
 /// A command with its optional data.
 #[derive(Clone, Debug)]
 pub struct Proposal<C> {
-    /// The command.
+    /// The command for the state machine.
     pub command: C,
     /// Identifies the request, so that retries by the caller apply it only once. Without it only retries by the node
     /// are recognised.
     pub request_id: Option<RequestId>,
-    /// How long ago the caller sent the first copy of a request with a key; zero for the first copy. The cluster
-    /// forgets old answers. With the age it refuses a request that it may have applied and forgotten, instead of
-    /// applying it again. Without the age a key protects for 30 s.
+    /// How long ago the caller sent the first copy of a request with a key; zero for the first copy. The cluster forgets old answers. With the age it
+    /// refuses a request that it may have applied and forgotten, instead of applying it again. Without the age, retries with a key are safe for 30 s.
     pub age: Duration,
     /// The caller's name, for the state machine.
     pub actor: Option<String>,
@@ -203,7 +201,7 @@ pub struct Proposal<C> {
     pub trace: Option<String>,
     /// The W3C baggage of a sampled proposal. Together with `trace` it has at most 1,024 bytes.
     pub baggage: Option<String>,
-    /// Whether to return each step of the proposal.
+    /// Whether to record the steps of the proposal (forwarded, appended, committed and so on) and return them with the answer.
     pub explain: bool,
 }
 
@@ -238,8 +236,8 @@ pub struct Stale<T> {
     pub value: T,
     /// The last entry in the state; entry 0:0 if there is none.
     pub applied: EntryId,
-    /// The timestamp of that entry in milliseconds since 1970, from the clock of its leader. An idle cluster appends
-    /// no entries, so an old timestamp does not prove old data.
+    /// The timestamp of the last applied entry, in milliseconds since 1970, from the clock of its leader. An idle cluster appends no entries, so an
+    /// old timestamp does not prove old data.
     pub timestamp_ms: u64,
     /// How long ago this node received something from its leader, or from a quorum if it leads; `None` if it knows no
     /// leader. The state holds all entries that were committed before, except those that had not reached this node.
@@ -252,7 +250,7 @@ impl<S: StateMachine> Node<S> {
         Node { inner: Arc::new(inner), reads, machine: PhantomData }
     }
 
-    /// Begins the settings of a node with its data in `directory`.
+    /// Creates a builder for a node with its data in `directory`.
     pub fn builder(directory: impl Into<PathBuf>) -> NodeBuilder<S> {
         NodeBuilder {
             directory: directory.into(),
@@ -303,8 +301,8 @@ impl<S: StateMachine> Node<S> {
         self.begin(proposal, Some(patience))?.answer().await
     }
 
-    /// Sends a proposal, and returns before there is an answer. Proposals that are sent together share the writes to the disks. If `patience` is `None`,
-    /// `Config::proposal_timeout` is the time limit.
+    /// Sends a proposal, and returns before there is an answer. Proposals that are sent together share the writes to the disks. If `patience` is
+    /// `None`, `Config::proposal_timeout` is the time limit.
     ///
     /// # Errors
     /// If the node does not take the proposal. Then it is never applied.
@@ -392,9 +390,9 @@ impl<S: StateMachine> Node<S> {
         self.read_with_time(|state, _| read(state)).await
     }
 
-    /// As [`Node::read`], with the present time in milliseconds since 1970. It is the time that the leader would give
-    /// to an entry now. So it also passes while no entry is appended, and it tells whether a time in the state has
-    /// passed, for example the end of a lease.
+    /// Like [`Node::read`], but `read` also gets the current time in milliseconds since 1970: the timestamp that the leader would give to an entry
+    /// now. This time advances even while no entry is appended, so `read` can check whether a deadline in the state has passed, for example the end
+    /// of a lease.
     ///
     /// # Errors
     /// As [`Node::read`].
@@ -459,7 +457,7 @@ impl<S> Node<S> {
     /// Waits until `wanted` accepts the status, and returns that status.
     ///
     /// # Errors
-    /// If the node stops before.
+    /// If the node stops before `wanted` accepts a status.
     pub async fn wait(&self, mut wanted: impl FnMut(&NodeStatus) -> bool) -> Result<NodeStatus, NodeError> {
         let mut published = self.inner.published.clone();
         // The status is cloned at once, because the borrow must not be held while the code waits for the end of the
@@ -475,7 +473,7 @@ impl<S> Node<S> {
     /// Waits until this node knows a leader.
     ///
     /// # Errors
-    /// If the node stops before.
+    /// If the node stops before it knows a leader.
     pub async fn ready(&self) -> Result<(), NodeError> {
         self.wait(|status| status.leader != 0).await.map(|_| ())
     }
@@ -513,15 +511,14 @@ impl<S> Node<S> {
                         answer(node, status);
                     }
                 };
-                // The channel closes when all members have answered. Until then a question or an answer may have been
-                // lost with a connection.
+                // The channel closes when all members have answered. Until then a request or an answer may have been lost with a connection.
                 if tokio::time::timeout(round, collecting).await.is_ok() {
                     return;
                 }
                 round *= 2;
             }
         };
-        // Members without an answer keep the result `TimedOut` from above.
+        // Members that have not answered keep their initial result, `TimedOut`.
         let _ = tokio::time::timeout(timeout, asking).await;
         statuses
     }
@@ -538,8 +535,8 @@ impl<S> Node<S> {
         registry.register_collector(Box::new(exporter));
     }
 
-    /// The steps of proposals with a trace context, from now on, that this node handles as the leader. If the receiver
-    /// is slow, the oldest are dropped and counted (`RecvError::Lagged`).
+    /// Subscribes to the recorded steps of proposals with a trace context that this node handles as the leader. If the receiver is slow, the oldest
+    /// traces are dropped and counted (`RecvError::Lagged`).
     pub fn traces(&self) -> broadcast::Receiver<ProposalTrace> {
         self.inner.traces.subscribe()
     }
@@ -572,7 +569,7 @@ impl<S> Node<S> {
     }
 }
 
-/// A proposal that was sent. If this is dropped, the proposal may still be applied.
+/// A proposal that was sent and waits for its answer. Dropping this value does not cancel the proposal: it may still be applied.
 #[derive(Debug)]
 pub struct Pending<R> {
     answer: oneshot::Receiver<Answered>,
@@ -580,7 +577,7 @@ pub struct Pending<R> {
 }
 
 impl<R: Codec> Pending<R> {
-    /// Waits for the answer. If this is cancelled, it can be called again; after the answer it must not.
+    /// Waits for the answer to the proposal. A cancelled call can be repeated. Do not call the method again after it has returned.
     ///
     /// # Errors
     /// As [`Node::propose`].

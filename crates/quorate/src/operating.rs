@@ -72,7 +72,7 @@ impl<S> Node<S> {
 
     /// Sends a request whose answer names a node.
     async fn ask_for_node(&self, request: ClusterRequest) -> Result<u64, ClusterError> {
-        // An answer without a node belongs to another request: the leader runs another version.
+        // An answer without a node id does not fit this request (the leader may run another version), so the outcome is unknown.
         self.ask_cluster(request).await?.map(NodeId::get).ok_or(ClusterError::TimedOut)
     }
 
@@ -126,7 +126,7 @@ impl<S> Node<S> {
     }
 }
 
-/// The longest transfer in election timeouts: two until a node can take over, and one until it has.
+/// How long `hand_over` waits, in election timeouts: two until another node is able to take over, and one for the transfer.
 const HAND_OVER_TIMEOUTS: u32 = 3;
 
 /// Checks an id. A node with an invalid id cannot be a member.

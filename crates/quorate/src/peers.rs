@@ -27,13 +27,13 @@ pub(crate) type Connect = dyn Fn(NodeId, Lane, String, CancellationToken) -> Lin
 
 struct Linked {
     messages: Link,
-    /// For large messages that may wait.
+    /// The link for snapshot transfers, so that their large messages do not delay other messages.
     bulk: Link,
     address: String,
-    /// Whether the log named the node as a member when this node connected to it.
+    /// Whether the peer was a member, according to the log, when the link was created.
     is_member: bool,
     stop: CancellationToken,
-    /// Since when the node is no longer a member.
+    /// When the link became unnecessary, for example because the peer was removed. `None` while the link is needed.
     unwanted_since: Option<Instant>,
 }
 
@@ -49,18 +49,18 @@ impl KnownMembers {
         *known = (membership.members(), membership.id_last());
     }
 
-    /// Whether the node is a member. A node that joins knows no members yet and accepts every node as one.
+    /// Whether `node` counts as a member. A joining node knows no members yet, and treats every node as a member.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.0.contains(&node) || known.0.is_empty()
     }
 
-    /// Whether the log names this node as a member.
+    /// Whether `node` is a member according to the log.
     pub(crate) fn names(&self, node: NodeId) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).0.contains(&node)
     }
 
-    /// Whether this node may connect.
+    /// Whether `node` may connect: it is a member, or its id is higher than all ids in the log.
     pub(crate) fn admits(&self, node: NodeId) -> bool {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.0.contains(&node) || node.get() > known.1
@@ -77,7 +77,7 @@ pub(crate) enum Unsent {
 }
 
 impl Peers {
-    /// Creates the set without links.
+    /// Creates an empty set of links.
     pub(crate) fn new(connect: Box<Connect>, stop: CancellationToken, welcome: Arc<KnownMembers>) -> Peers {
         Peers { links: RwLock::new(BTreeMap::new()), connect, stop, welcome }
     }
@@ -85,8 +85,8 @@ impl Peers {
     /// Connects to these nodes at these addresses, and keeps existing links. The link to a removed node stays for a
     /// while, so that the node can still learn of its removal.
     ///
-    /// If a peer gave the address of a node, the link is replaced as soon as the log names the node as a member. The
-    /// address may have been false, and only the handshake with a member is written down ([`crate::known_peers`]).
+    /// If a peer gave the address of a node, the link is replaced as soon as the log names the node as a member. The address may have been false, and
+    /// only the handshake with a member is stored ([`crate::known_peers`]).
     pub(crate) fn want(&self, membership: &Membership, wanted: &BTreeMap<NodeId, String>) {
         self.welcome.update(membership);
         let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
@@ -116,7 +116,7 @@ impl Peers {
         Linked { messages, bulk, address: address.to_owned(), is_member, stop, unwanted_since: None }
     }
 
-    /// Stops the links that have been unwanted for long enough, and returns their nodes.
+    /// Closes the links that have not been needed for longer than `FAREWELL`, and returns the ids of their peers.
     pub(crate) fn sweep(&self) -> Vec<NodeId> {
         let is_over = |linked: &Linked| linked.unwanted_since.is_some_and(|since| since.elapsed() > FAREWELL);
         let any = {
@@ -156,7 +156,7 @@ impl Peers {
         }
     }
 
-    /// The nodes with a wanted link.
+    /// The peers that have a link, except those whose link is about to be closed.
     pub(crate) fn ids(&self) -> Vec<NodeId> {
         let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
         links.iter().filter(|(_, linked)| linked.unwanted_since.is_none()).map(|(node, _)| *node).collect()

@@ -72,7 +72,7 @@ pub(crate) struct Loop {
     pub(crate) published_at: Instant,
     pub(crate) fsyncs: Recent,
     pub(crate) commits: Recent,
-    /// Ticks that were skipped since the last contact with a leader or a quorum.
+    /// Ticks that were skipped because of process pauses since the last contact with a leader or a quorum.
     pub(crate) stood_ticks: u64,
     /// Whether this node was removed from the cluster and has logged it.
     pub(crate) left: bool,
@@ -237,8 +237,8 @@ impl Loop {
             Unsent::Down => {}
             Unsent::Dropped => self.replica.step(Input::Dropped { peer: to }),
         }
-        // Other requests are repeated by themselves. A transfer or a change of the members must not be repeated if
-        // the leader may have received it.
+        // The replica retries other requests after a timeout. It resends a cluster request only if it knows that the leader did not get it, so report
+        // that the request was not sent.
         if let PeerMessage::ClusterRequest { ticket, .. } = message {
             self.replica.step(Input::ClusterUnsent { ticket: *ticket });
         }
@@ -568,7 +568,7 @@ fn tell_room(node: u64, term: u64, has_room: bool) {
     }
 }
 
-/// The error for a job that could not be queued. If the thread has ended, the watch over the parts finds the cause.
+/// The error for a job that could not be queued. If the worker thread has ended, `watch.rs` finds the cause.
 fn behind<T>(part: &'static str, error: &mpsc::error::TrySendError<T>) -> NodeError {
     match error {
         mpsc::error::TrySendError::Full(_) => NodeError::Behind { part },
@@ -583,7 +583,7 @@ impl Clock {
     }
 }
 
-/// Logs what the disk has lost and what peers have returned.
+/// Logs the loss of entries or of the snapshot on this node's disk, and their repair with data from peers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "only facts of this kind come here")]
 fn tell_damage(node: u64, term: u64, fact: &Fact) {
     match fact {

@@ -29,7 +29,7 @@ pub(crate) enum PieceJob {
     Discard,
 }
 
-/// The replica takes one snapshot at a time.
+/// How many snapshots may wait to be written. The replica takes one snapshot at a time.
 pub(crate) const WRITE_QUEUE_LEN_MAX: usize = 1;
 /// How many pieces may wait. The replica requests only a few at a time.
 pub(crate) const PIECE_QUEUE_LEN_MAX: usize = 1_024;

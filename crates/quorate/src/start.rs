@@ -1,5 +1,5 @@
-//! Starts a node: checks the settings, opens the data directory, creates all parts and connects them, and passes them
-//! to the watch (`watch.rs`), which also stops them.
+//! Starts a node: checks the settings, opens the data directory, creates and connects all parts, and passes them to the supervisor (`watch.rs`),
+//! which runs and stops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -389,7 +389,7 @@ pub fn identity_in(directory: &Path) -> Result<Option<(u64, ClusterId)>, StartEr
     Ok(found.map(|owner| (owner.node.get(), owner.cluster)))
 }
 
-/// The id of a cluster that one node with this id started alone with this token.
+/// The id of the cluster that is created when node `id` starts as the only member with `token`. `None` if `id` is invalid.
 pub fn cluster_of_one(token: &str, id: u64) -> Option<ClusterId> {
     NodeId::checked(id).map(|node| cluster_id(token, &BTreeSet::from([node])))
 }
@@ -530,7 +530,7 @@ fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
     match event {
         LinkEvent::Up { .. } | LinkEvent::Down { .. } if lane == Lane::Bulk => Mail::Nothing,
         LinkEvent::Up { peer, start, .. } => Mail::Linked(peer, start),
-        // A hostile peer may claim a newer start of a healthy node, but it cannot name a valid one.
+        // Accept only a start that was issued with this node's key: a hostile peer may claim a newer start, but cannot forge one.
         LinkEvent::OlderStart { peer, known } if known.is_of(seal_key) => {
             Mail::Done(Input::OlderStart { peer, known: known.number })
         }

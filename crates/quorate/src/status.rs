@@ -26,7 +26,7 @@ pub(crate) fn role_number(role: Role) -> u64 {
     }
 }
 
-/// The voters that answered a leader within the election timeout, with the leader. 0 on other nodes.
+/// The number of voters that answered the leader within the election timeout, including the leader. 0 on other nodes.
 fn voters_active(raft: &Status) -> u64 {
     let active = raft.peers.iter().filter(|peer| peer.voter && peer.recently_active).count() as u64;
     if raft.role == Role::Leader { active + 1 } else { 0 }
@@ -35,74 +35,73 @@ fn voters_active(raft: &Status) -> u64 {
 /// The status of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeStatus {
-    /// Its id.
+    /// The id of the node.
     pub node: u64,
-    /// Its version.
+    /// The version of Quorate that the node runs.
     pub version: String,
-    /// The address for its peers.
+    /// The address at which peers reach the node.
     pub peer_address: String,
     /// The address for clients, if the application gave one.
     pub api_address: String,
-    /// Its role.
+    /// The Raft role of the node.
     pub role: Role,
-    /// Whether it is a voter.
+    /// Whether the node is a voter.
     pub voter: bool,
-    /// Its priority as a leader, from 0 to 100.
+    /// The priority of the node as a leader, from 0 to 100.
     pub priority: u64,
-    /// Whether it recently gave up the leadership because it was not healthy, and does not lead for a while.
+    /// Whether the node recently gave up the leadership because it was not healthy, and does not lead for a while.
     pub rests: bool,
-    /// Whether it knows that it was removed from the cluster. It can be stopped.
+    /// Whether the node knows that it was removed from the cluster. If so, it can be stopped.
     pub removed: bool,
-    /// Its disk is full: it takes no proposals and does not lead until there is room.
+    /// Whether the node's disk is full. The node accepts no proposals and does not lead until there is disk space.
     pub disk_full: bool,
-    /// Whether its data directory is an older copy. It neither votes nor counts until it has caught up with a leader.
+    /// Whether the node's data directory is an older copy. The node neither votes nor counts in quorums until it has caught up with a leader.
     pub behind: bool,
     /// The current term.
     pub term: u64,
     /// The known leader; 0 for none.
     pub leader: u64,
-    /// The last entry of its log.
+    /// The index of the last entry in the node's log.
     pub last_index: u64,
-    /// The last entry on its disk.
+    /// The index of the last entry that is durable on the node's disk.
     pub persisted_index: u64,
-    /// The last entry that it knows to be committed.
+    /// The index of the last entry that the node knows to be committed.
     pub commit_index: u64,
-    /// The last entry that its state machine has applied.
+    /// The index of the last entry that the node's state machine has applied.
     pub applied_index: u64,
-    /// The last compacted entry: its log begins after it.
+    /// The index of the last compacted entry. The node's log begins after this index.
     pub base_index: u64,
-    /// The last entry that its newest snapshot covers; 0 for none.
+    /// The index of the last entry that the node's newest snapshot covers; 0 without a snapshot.
     pub snapshot_index: u64,
-    /// The remaining time of its lease in milliseconds; 0 without one.
+    /// The remaining time of the node's leader lease in milliseconds; 0 without a lease.
     pub lease_ms: u64,
-    /// Entries that its disk has lost and its peers have not sent again. Until then it does not lead, and it
+    /// The number of damaged entries on the node's disk that peers have not sent again yet. Until all are repaired, the node does not lead and
     /// acknowledges no later entry.
     pub damaged_entries: u64,
-    /// Whether its disk has lost the snapshot before its log, which a peer must send.
+    /// Whether the node has lost the snapshot that its log continues from. A peer must send a new snapshot.
     pub state_lost: bool,
-    /// Proposals that wait for an answer here.
+    /// The number of proposals of local callers that wait for an answer.
     pub pending: u64,
-    /// The number of voters in its log.
+    /// The number of voters, according to the node's log.
     pub voters: u64,
-    /// The voters that answered within the election timeout, with itself. Only a leader knows them; otherwise 0.
+    /// The number of voters that answered this leader within the election timeout, including the leader. 0 on other nodes.
     pub voters_active: u64,
-    /// How late the timer of its state machine is, in milliseconds. Only a leader knows it; otherwise 0.
+    /// How late the timer of the state machine is, in milliseconds. Only a leader knows it; otherwise 0.
     pub timer_late_ms: u64,
-    /// How often its state differed from that of a peer.
+    /// How often the node's state differed from the state of a peer.
     pub divergences: u64,
-    /// The median of its fsyncs in the last minutes, in microseconds (upper bound of the bucket).
+    /// The median fsync duration in the last minutes, in microseconds (upper bound of the histogram bucket).
     pub fsync_p50_us: u64,
-    /// The 99th percentile of its fsyncs.
+    /// The 99th percentile of the fsync duration in the last minutes, in microseconds.
     pub fsync_p99_us: u64,
-    /// The median time until the proposals of its callers were committed, in the last ten seconds, in microseconds (upper bound of the bucket); 0 without
+    /// The median commit latency of local proposals in the last ten seconds, in microseconds (upper bound of the histogram bucket); 0 without
     /// proposals.
     pub commit_p50_us: u64,
-    /// The 99th percentile of these times.
+    /// The 99th percentile of the commit latency of local proposals in the last ten seconds, in microseconds.
     pub commit_p99_us: u64,
-    /// The feature level of its state; 0 if it has applied nothing since its start, or if the node does not report
-    /// it.
+    /// The feature level of the node's state; 0 if the node has applied nothing since its start, or does not report the level.
     pub feature_level: u64,
-    /// The highest feature level that it reports to understand; 0 if the node does not report it.
+    /// The highest feature level that the node announces to understand; 0 if the node does not report the level.
     pub feature_level_max: u64,
     /// The other nodes, as this node sees them.
     pub peers: Vec<PeerStatus>,
@@ -118,13 +117,13 @@ pub(crate) struct Published {
 /// The status of a peer, as this node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerStatus {
-    /// Its id.
+    /// The id of the peer.
     pub node: u64,
     /// The address to which this node connects.
     pub address: String,
     /// Whether the link is connected.
     pub connected: bool,
-    /// The reason why it is not; empty if it is.
+    /// Why the link to the peer is not connected; empty while it is connected.
     pub last_error: String,
     /// The last entry that the peer is known to have. Only a leader knows it; otherwise 0.
     pub matched_index: u64,
@@ -132,20 +131,20 @@ pub struct PeerStatus {
     pub lag_entries: u64,
     /// Dropped messages to the peer.
     pub send_failures: u64,
-    /// Bytes sent to it.
+    /// The number of bytes sent to the peer.
     pub sent_bytes: u64,
     /// How far the peer's wall clock is ahead of this node's, in milliseconds. Only a leader knows it.
     pub clock_skew_ms: Option<i64>,
 }
 
-/// The answer of a member.
+/// The result of asking one member for its status.
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The id of the member.
     pub node: u64,
-    /// The address for its peers.
+    /// The address at which peers reach the member.
     pub address: String,
-    /// Its status, or the reason why there is none.
+    /// The status of the member, or the reason why it is not available.
     pub status: Result<NodeStatus, crate::error::StatusError>,
 }
 
@@ -235,7 +234,7 @@ impl NodeStatus {
         Ok(status)
     }
 
-    /// The fields in the order in which they are sent. New ones stand at the end of their list.
+    /// The fields in the order in which they are sent. Add new fields at the end of their list.
     fn fields(&mut self) -> Fields<'_> {
         Fields {
             texts: vec![&mut self.version, &mut self.peer_address, &mut self.api_address],

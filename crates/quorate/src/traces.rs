@@ -18,7 +18,7 @@ pub struct ProposalTrace {
     pub baggage: Option<String>,
     /// When the leader received the proposal. The times of the steps count from here.
     pub received: SystemTime,
-    /// The steps, with the acknowledgement of each node. If a node needs more than a second for it, it is missing.
+    /// The steps, with the acknowledgement of each node. An acknowledgement more than an election timeout after the commit is missing.
     pub steps: Vec<Step>,
 }
 

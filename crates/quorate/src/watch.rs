@@ -1,5 +1,5 @@
-//! The watch over the parts of a node. It starts each part with a name. When one part ends, it stops the others in a
-//! fixed order, keeps the cause, and answers all callers.
+//! Supervises the threads and tasks of a node. It starts each part with a name. When one part ends, it stops the others in a fixed order and
+//! publishes the cause. All waiting callers get an answer.
 
 use std::any::Any;
 use std::future::Future;
@@ -36,11 +36,11 @@ pub(crate) struct NodeParts<S: StateMachine> {
     pub(crate) workers: Workers<S>,
     /// The tasks of the links, the listener and all connections.
     pub(crate) tasks: TaskTracker,
-    /// Stops these tasks.
+    /// Stops the tasks of the links, the listener and all connections.
     pub(crate) links_stop: CancellationToken,
     /// Stops the loop.
     pub(crate) stop: CancellationToken,
-    /// Receives the cause when all parts have ended.
+    /// Publishes why the node stopped, once all parts have ended.
     pub(crate) ended: watch::Sender<Option<NodeError>>,
 }
 
@@ -165,7 +165,7 @@ fn end_of_thread(
     end.unwrap_or(Err(NodeError::Ended { part }))
 }
 
-/// Starts a thread with a name that fits into `ps`. It reports its result, also after a panic.
+/// Starts a thread with a name that is short enough for `ps`. The thread reports its result, even after a panic.
 fn spawn(
     node: NodeId,
     part: &'static str,

@@ -1,5 +1,5 @@
-//! The threads of a node that may block: the log thread (writes and fsyncs), the reader thread (reads entries back), the
-//! spare thread (prepares the file of the next segment), and the applier thread. Each takes jobs from its own bounded queue and reports to the inbox of the loop.
+//! The threads of a node that may block: the log thread (writes and fsyncs), the reader thread (reads entries back), the spare thread (prepares the
+//! file of the next segment), and the applier thread. Each takes jobs from its own bounded queue and reports to the inbox of the loop.
 
 use std::any::Any;
 use std::fs::File;
@@ -26,7 +26,7 @@ use crate::snapshot_workers::WriteJob;
 
 /// A job for the log thread.
 pub(crate) enum LogJob {
-    /// Write this, and send its messages when it is durable.
+    /// Persist a write, then send the messages that wait for it to be durable.
     Write(Write),
     /// Read entries back, without delaying later writes.
     Fetch { purpose: FetchPurpose, from: Index, through: Index, bytes_max: usize },
@@ -74,7 +74,7 @@ const BYTES_PER_SYNC_MAX: usize = 16 << 20;
 #[derive(Default)]
 struct Gathered {
     writes: Vec<Write>,
-    /// The size of their entries in bytes.
+    /// The size of the entries in `writes`, in bytes.
     bytes: usize,
 }
 
@@ -94,9 +94,9 @@ pub(crate) struct LogWorker {
     pub(crate) log: Log<RealDisk>,
     pub(crate) jobs: mpsc::Receiver<LogJob>,
     pub(crate) reader: mpsc::Sender<ReadJob>,
-    /// Asks the spare thread for a file of this length.
+    /// Asks the spare thread to prepare the file of the next log segment, with the given length.
     pub(crate) spare_jobs: mpsc::Sender<u64>,
-    /// The files from the spare thread; `None` if the disk had no space.
+    /// The segment files that the spare thread has prepared; `None` if the disk had no space.
     pub(crate) spares: mpsc::Receiver<Option<Spare<File>>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) inbox: mpsc::Sender<Mail>,
@@ -146,7 +146,7 @@ impl LogWorker {
         // The spare thread must end before the lock of the data folder is released.
         drop(self.spare_jobs);
         while self.spares.blocking_recv().is_some() {}
-        // A failure has no consequence except that the next start cannot prove where the log ended.
+        // If closing the log fails, the only consequence is that the next start cannot prove where the log ended.
         if let Err(error) = self.log.close() {
             tracing::warn!(%error, "cannot write the file CLOSED");
         }
@@ -201,7 +201,7 @@ impl LogWorker {
         Ok(())
     }
 
-    /// Passes the file of the next segment between the log and the spare thread.
+    /// Gives the log a segment file that the spare thread has prepared, and requests the next file when the log needs one.
     fn prepare_next_segment(&mut self) -> Result<(), NodeError> {
         if let Ok(spare) = self.spares.try_recv() {
             self.log.take_spare(spare);
@@ -243,8 +243,7 @@ impl ReaderWorker {
         while let Some(ReadJob { purpose, plan }) = self.jobs.blocking_recv() {
             let entries = match plan.read(&self.disk) {
                 Err(LogError::Compacted { .. }) => Vec::new(),
-                // These bytes were intact at the start. The next start checks the whole log and finds all other
-                // damage.
+                // The log was damaged while the node ran. Stop the node: the next start checks the whole log and finds any other damage too.
                 Err(error @ LogError::Corrupt { .. }) => {
                     let advice = "start the node again: it gets from its peers what its disk has lost";
                     return Err(NodeError::Disk(format!("{error}; {advice}")));
@@ -317,7 +316,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 ApplierJob::TakeSnapshot { term } => {
                     let begin = Instant::now();
                     let (meta, write) = self.applier.snapshot(term);
-                    // No command is applied during this time.
+                    // The pause in which no command was applied, because the state was being copied.
                     let stood = begin.elapsed();
                     self.metrics.snapshot_pause.observe(stood);
                     let stood_us = u64::try_from(stood.as_micros()).unwrap_or(u64::MAX);

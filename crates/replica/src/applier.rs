@@ -42,10 +42,10 @@ pub struct Applier<S: StateMachine> {
     level: Level,
     /// The highest level that this binary understands.
     understood: Level,
-    /// State marks since the last report.
+    /// State marks (state hashes for comparison with the peers) since the last report to the replica.
     marks: Vec<StateMark>,
-    /// The encoded reply to the last command, if that was applied. It is copied only for a caller and for the tables: most replies have no
-    /// caller on this node.
+    /// The encoded reply to the last command, if that command was applied. The reply is copied only for a waiting caller and for the session tables:
+    /// most replies have no caller on this node.
     reply: Vec<u8>,
     /// Entries whose commands are not applied, because `apply` panics.
     skipped: Vec<SkippedEntry>,
@@ -66,23 +66,23 @@ pub struct Applied {
 /// An answer for a local caller.
 #[derive(Debug)]
 pub struct LocalAnswer {
-    /// The caller.
+    /// The ticket of the caller that gets the answer.
     pub ticket: Ticket,
     /// The reply or the error.
     pub outcome: Outcome,
-    /// The steps so far, if the caller asked for them.
+    /// The recorded steps of the proposal so far, if the caller asked for them.
     pub trace: Option<Box<Trace>>,
 }
 
 impl LocalAnswer {
-    /// The answer with its last step; `now_us` is the node's monotonic clock in microseconds.
+    /// Returns the answer, and adds the last step to its trace, if it has one. `now_us` is the node's monotonic clock in microseconds.
     pub fn finish(self, now_us: u64) -> Answered {
         Answered { outcome: self.outcome, trace: self.trace.map(|trace| trace.finish(now_us)) }
     }
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// An applier before the first entry, in a binary that understands this feature level.
+    /// Creates an applier that has applied no entry. `understood` is the highest feature level of this binary.
     pub fn new(machine: S, understood: Level, limits: SessionLimits) -> Applier<S> {
         Applier {
             machine,
@@ -100,14 +100,13 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Does not apply the commands of these entries: their callers are answered as if the command were malformed. All nodes must skip the same
-    /// entries. A node that does not skip one panics there; if it does not panic, its state hash differs, and the comparison between the
-    /// nodes stops the minority.
+    /// Sets the entries whose commands are not applied: their callers are answered as if the command were malformed. All nodes must skip the same
+    /// entries. A node that applies such an entry either panics or gets a different state hash; the comparison of the hashes then stops the minority.
     pub fn skip(&mut self, entries: Vec<SkippedEntry>) {
         self.skipped = entries;
     }
 
-    /// Applies a batch and answers each of its `waiting` once.
+    /// Applies a batch, and answers each caller in `batch.waiting` once.
     ///
     /// # Panics
     /// If the batch does not continue at the end of the last one, and if the state machine panics. Both leave a state that no other node has, so
@@ -212,8 +211,8 @@ impl<S: StateMachine> Applier<S> {
         applied
     }
 
-    /// Applies a command. After `Ok`, the reply is in `self.reply`, which is empty before. A repeated request gets its first answer, even if the state
-    /// has changed since.
+    /// Applies a command. After `Ok`, the reply is in `self.reply`, which is empty before. A repeated request gets its first answer, even if the
+    /// state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
         let envelope = CommandEnvelope::decode(bytes).map_err(|error| ProposeError::Malformed(error.what))?;
         let CommandEnvelope { kind, request_id, actor, node_session, age_ms, body, .. } = envelope;
@@ -233,7 +232,7 @@ impl<S: StateMachine> Applier<S> {
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
             return Err(ProposeError::Malformed("sequences of a session start at 1".into()));
         }
-        // A caller may use a request id for two commands by mistake. A node never does, so its commands are not hashed.
+        // The hash detects a caller that uses one request id for two commands. A node never does that, so its commands are not hashed.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
         let kept = match self.sessions.look_up(&request, command_hash, self.uptime_ms, age_ms)? {
             None => {
@@ -273,8 +272,8 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Wakes the state machine if its timer is due. An entry of an earlier leader may have done that already: then nothing happens. The reply is
-    /// the next time, so that the nodes compare their timers with the hash of the state.
+    /// Wakes the state machine if its timer is due; a wake entry of an earlier leader may have fired the timer already. The reply is the next wake
+    /// time. Replies are part of the state hash, so the nodes also compare their timers.
     fn wake(&mut self) {
         let is_due = self.machine.wake_at_ms().is_some_and(|at| at <= self.timestamp_ms);
         if is_due || planted::is(Bug::WokenWithoutTimer) {
@@ -308,7 +307,7 @@ impl<S: StateMachine> Applier<S> {
         })
     }
 
-    /// Tells the state machine where it is in the log.
+    /// The `Context` of the current entry, for the state machine.
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {
         let mut timestamp_ms = self.timestamp_ms;
         if planted::is(Bug::LocalClockInApply) {
@@ -319,8 +318,8 @@ impl<S: StateMachine> Applier<S> {
         Context { entry: self.applied, timestamp_ms, actor, request_id, level }
     }
 
-    /// A snapshot of the state and its tables. It is independent of this applier, so another thread writes it while more entries are applied.
-    /// State and tables belong together: without its tables, a state would apply repeated requests again. `term` is the term of the node.
+    /// Takes a snapshot of the state and the session tables. Another thread can write the snapshot while more entries are applied. Without the
+    /// tables, a restored node would apply repeated requests again. `term` is the current term of the node.
     ///
     /// # Panics
     /// If nothing was applied yet. The first entry of each log names the members.
@@ -433,7 +432,7 @@ fn mix_outcome(state: u64, outcome: Result<&[u8], &ProposeError>) -> u64 {
     }
 }
 
-/// How much of the buffer for replies is kept after a long reply, in bytes.
+/// The capacity to which the reply buffer shrinks after a long reply, in bytes.
 const REPLY_KEPT_BYTES: usize = 64 << 10;
 /// Seed for the hash of commands.
 const COMMAND_HASH_SEED: u64 = 0x7175_6f72_6174_6501;

@@ -28,13 +28,12 @@ pub(crate) struct ApplyQueue {
 }
 
 impl ApplyQueue {
-    /// A queue after the snapshot that the applier starts from.
+    /// An empty queue. `applied` is the last index of the snapshot that the applier starts from.
     pub(crate) fn new(applied: Index) -> ApplyQueue {
         ApplyQueue { through: applied, handed: applied, applied, ..ApplyQueue::default() }
     }
 
-    /// Whether a snapshot is being installed or restored. Until the end of that no other snapshot is fetched, because it could replace the file
-    /// of this one.
+    /// Whether a snapshot is being installed or restored. Meanwhile the node fetches no other snapshot, which could replace the file in use.
     pub(crate) fn is_behind_snapshot(&self) -> bool {
         self.installing.is_some() || self.restoring > self.applied
     }
@@ -95,7 +94,7 @@ impl ApplyQueue {
         self.inflight.push_back((last, now_us));
     }
 
-    /// The applier has finished the oldest batch. Returns when that was handed over.
+    /// The applier has finished the oldest batch. Returns the time at which the batch was handed over, in microseconds.
     pub(crate) fn on_applied(&mut self, through: Index) -> u64 {
         let (last, handed_us) =
             self.inflight.pop_front().expect("only a batch that was handed over is applied");

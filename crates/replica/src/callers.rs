@@ -6,14 +6,14 @@ use quorate_core::types::NodeId;
 
 use crate::input::Ticket;
 
-/// Where an answer goes.
+/// The sender of a request, which gets the answer.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Asker {
-    /// To a caller of this node.
+    /// A local caller.
     Local(Ticket),
-    /// To a peer that has sent its request to this node as the leader.
+    /// A peer that has forwarded its request to this node as the leader.
     Peer(NodeId, Ticket),
-    /// To this node itself: it opens its own session.
+    /// This node itself, when it opens its own session.
     Node,
 }
 
@@ -23,14 +23,14 @@ impl Asker {
     }
 }
 
-/// The callers with requests of one kind, by number.
+/// The waiting callers with requests of one kind, by request number.
 #[derive(Debug)]
 pub(crate) struct Callers<T> {
-    /// The callers by rising number. Most are answered in this order; the others leave an empty slot. Invariant: the first slot is not empty.
+    /// The callers, sorted by request number. A caller that is answered out of order leaves an empty slot. Invariant: the first slot is not empty.
     slots: VecDeque<(u64, Option<Caller<T>>)>,
     /// The number of slots that are not empty.
     len: usize,
-    /// The requests to send to the leader, by the tick from which on that is due.
+    /// The requests to send to the leader: the tick at which each is due, and its number.
     due: BTreeSet<(u64, u64)>,
     /// No caller reaches its timeout before this tick.
     expiry: u64,
@@ -41,9 +41,9 @@ pub(crate) struct Callers<T> {
 pub(crate) struct Caller<T> {
     pub(crate) asker: Asker,
     pub(crate) request: T,
-    /// The tick at which its request was or will be sent to the leader.
+    /// The tick at which the request was or will be sent to the leader.
     due: u64,
-    /// The tick of its timeout. `u64::MAX`: it waits until it is answered.
+    /// The tick at which the request times out. `u64::MAX`: no timeout.
     pub(crate) deadline: u64,
 }
 
@@ -86,7 +86,7 @@ impl<T> Callers<T> {
         self.len -= 1;
         self.slots.drain(..self.slots.iter().take_while(|slot| slot.1.is_none()).count());
         if self.slots.len() > 2 * self.len {
-            // A caller that waits for long must not keep the slots of all later callers.
+            // Drop the empty slots: otherwise they pile up behind one caller that waits for a long time.
             self.slots.retain(|slot| slot.1.is_some());
         }
         self.due.remove(&(caller.due, number));
@@ -94,7 +94,7 @@ impl<T> Callers<T> {
         Some(caller)
     }
 
-    /// Sends the request (again) at this tick, unless it is answered before.
+    /// Schedules request `number` to be sent (again) at `tick`, unless it is answered before.
     pub(crate) fn send_at(&mut self, number: u64, tick: u64) {
         let Some(caller) = self.get_mut(number) else { return };
         let before = std::mem::replace(&mut caller.due, tick);
@@ -108,7 +108,7 @@ impl<T> Callers<T> {
         self.due.pop_first().map(|(_, number)| number)
     }
 
-    /// The callers that have reached their timeout. With very many callers, this is some ticks late: it looks at all of them.
+    /// The numbers of the callers that have timed out. The search scans all callers, so with very many callers it runs only every few ticks.
     pub(crate) fn expired(&mut self, tick: u64) -> Vec<u64> {
         if tick < self.expiry {
             return Vec::new();
@@ -120,7 +120,7 @@ impl<T> Callers<T> {
         self.all(|caller| caller.deadline <= tick)
     }
 
-    /// The numbers of these callers, in order.
+    /// The numbers of the callers that match `is_wanted`, in ascending order.
     pub(crate) fn all(&self, is_wanted: impl Fn(&Caller<T>) -> bool) -> Vec<u64> {
         let wanted = self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
         wanted.map(|(number, _)| *number).collect()

@@ -25,7 +25,7 @@ pub enum ClusterRequest {
     },
 }
 
-/// An unanswered request.
+/// An unanswered request of an operator about the cluster.
 #[derive(Debug)]
 pub(crate) struct ClusterCall {
     pub(crate) what: ClusterRequest,
@@ -35,15 +35,15 @@ pub(crate) struct ClusterCall {
 /// The stage of a request.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum CallStage {
-    /// Waits for a leader, or for the next attempt.
+    /// The request waits for a leader, or for the next attempt.
     Queued,
-    /// Waits until another change of the members is complete.
+    /// The request waits until another membership change is complete.
     WaitsItsTurn,
-    /// Given to the protocol of this node, which leads.
+    /// This node leads, and has passed the request to its Raft core.
     Begun,
-    /// Sent to the leader.
+    /// The request was sent to the given leader.
     Sent(NodeId),
-    /// This node no longer leads the term. The request is answered as soon as a leader of a later term is known.
+    /// This node has handed over its leadership of the given term. The request is answered as soon as a leader of a later term is known.
     SteppedDown(Term),
 }
 
@@ -54,8 +54,8 @@ impl ClusterCall {
     }
 }
 
-/// The result of a request: the node that leads now, or the node that a change of the members has added, if any. A new node with a vote becomes a
-/// voter once it has caught up.
+/// The result of a cluster request: the new leader after a transfer, or the node that a membership change has added, if any. A node that is added as
+/// a voter gets its vote only once it has caught up.
 pub type ClusterOutcome = Result<Option<NodeId>, ClusterError>;
 
 /// The reason why a request failed.
@@ -76,7 +76,7 @@ pub enum ClusterError {
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]
     Refused(ClusterRefusal),
-    /// The leader did not answer in time. Look at the cluster before you ask again.
+    /// The leader did not answer in time, so the outcome is unknown. Check the cluster status before you retry.
     #[error("no answer in time: the outcome is unknown")]
     TimedOut,
     /// The node is stopping or has failed.
@@ -88,7 +88,7 @@ pub enum ClusterError {
 }
 
 impl ClusterError {
-    /// What the failed request may have done.
+    /// Whether the failed request may have taken effect.
     pub fn fate(&self) -> Fate {
         match self {
             ClusterError::NoLeader { .. }

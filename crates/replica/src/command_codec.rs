@@ -144,7 +144,7 @@ impl CommandEnvelope {
     }
 }
 
-/// Appends the tag and the length of a field.
+/// Appends a field: its tag, length and value.
 fn put_field(out: &mut Vec<u8>, tag: u8, value: &[u8]) {
     put_head(out, tag, value.len());
     out.put_slice(value);
@@ -155,7 +155,7 @@ fn put_head(out: &mut Vec<u8>, tag: u8, len: usize) {
     out.put_u16_le(u16::try_from(len).expect("the limits of all fields fit sixteen bits"));
 }
 
-/// The version that this binary writes and reads.
+/// The version of the envelope format that this binary writes and reads.
 const VERSION: u8 = 1;
 const KINDS: [CommandKind; 4] =
     [CommandKind::User, CommandKind::OpenSession, CommandKind::RaiseLevel, CommandKind::Wake];
@@ -176,5 +176,5 @@ pub const ACTOR_BYTES_MAX: usize = 256;
 pub const TRACE_BYTES_MAX: usize = 1024;
 /// The most bytes that an envelope adds to its body.
 pub const ENVELOPE_BYTES_MAX: usize = FIXED_BYTES_MAX + ACTOR_BYTES_MAX + TRACE_BYTES_MAX;
-/// The same without texts.
+/// The most bytes that an envelope adds to its body, not counting the texts of actor, trace context and baggage.
 const FIXED_BYTES_MAX: usize = 2 + 7 * 3 + 8 + SESSION_BYTES + KEY_BYTES_MAX + 1;

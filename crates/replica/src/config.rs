@@ -26,7 +26,7 @@ pub struct ReplicaConfig {
     pub pending_len_max: usize,
     /// The most bytes of commands in unanswered proposals of local callers. More are refused as `Overloaded`.
     pub pending_bytes_max: usize,
-    /// The size at which a `Forward` or `ForwardReply` message is closed, in bytes of commands or replies. The last one may exceed it.
+    /// A `Forward` or `ForwardReply` message is full once its commands or replies reach this many bytes. The last item may exceed the limit.
     pub forward_bytes_max: usize,
     /// The largest reply that is sent to a peer, in bytes. For a larger one, the caller at the peer is told that the command was applied and the
     /// reply cannot be delivered. Together with `forward_bytes_max` it must fit a frame.
@@ -57,7 +57,7 @@ pub struct ReplicaConfig {
     pub snapshot_send_bytes_per_tick: u64,
     /// The most pieces that peers have requested and that are not sent yet. More requests are dropped, and the peers repeat them.
     pub snapshot_asks_len_max: usize,
-    /// A snapshot, and the log behind it, is kept for this many ticks after a peer last requested a piece.
+    /// A snapshot, and the log entries after it, are kept for this many ticks after a peer last requested a piece.
     pub snapshot_pin_ticks: u64,
     /// The most bytes of log that are kept for a peer that fetches a snapshot. Beyond that, the peer must fetch a newer snapshot.
     pub snapshot_pin_log_bytes_max: u64,

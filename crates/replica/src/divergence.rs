@@ -49,13 +49,13 @@ pub(crate) struct Divergence {
     own_last: Index,
     /// State marks of this node that were not sent to the peers yet.
     pub(crate) untold: Vec<StateMark>,
-    /// The highest index of a reported difference without a quorum.
+    /// The highest index at which a difference was reported. Up to this index, a difference is reported again only if this node is outvoted.
     told_through: Index,
 }
 
 impl Divergence {
-    /// Stores new state marks of `from`, and compares all marks at their indices with those of this `node`. `from` is this node or a peer. After a restart a peer sends them again, perhaps with other
-    /// hashes.
+    /// Stores new state marks of `from` (this node or a peer), and compares all marks at their indices with the marks of `node` (this node). After a
+    /// restart a peer sends its marks again, perhaps with different hashes.
     pub(crate) fn on_marks(
         &mut self,
         membership: &Membership,
@@ -72,7 +72,7 @@ impl Divergence {
         } else if !membership.members().contains(&from) {
             return None;
         }
-        // A very old mark could push out marks that are still to be compared.
+        // Ignore marks far from this node's newest mark: they could evict marks that are still to be compared.
         let reach = AHEAD_LEN_MAX * STATE_MARK_EVERY;
         let near = self.own_last.0.saturating_sub(reach)..=self.own_last.0.saturating_add(reach);
         let mut found: Option<Difference> = None;
@@ -84,7 +84,7 @@ impl Divergence {
             let differing: Vec<NodeId> = others.clone().map(|(peer, _)| *peer).collect();
             let has_quorum = |hash| quorum::has_quorum(membership, |voter| hashes.get(&voter) == Some(hash));
             let outvoted = others.map(|(_, hash)| hash).any(has_quorum);
-            // The first difference with a quorum is reported, or else the first one that is new.
+            // Report the first difference in which a quorum outvotes this node; otherwise the first difference not reported before.
             let is_news = outvoted || (!differing.is_empty() && index > self.told_through);
             if is_news && found.as_ref().is_none_or(|found| outvoted && !found.outvoted) {
                 found = Some(Difference { index, from: differing, outvoted });
@@ -100,7 +100,7 @@ impl Divergence {
     }
 }
 
-/// Whether a correct peer may send these marks.
+/// Whether state marks from a peer are valid: not too many, in ascending order, and at multiples of `STATE_MARK_EVERY`.
 pub(crate) fn is_sound(marks: &[StateMark]) -> bool {
     let has_mark = |mark: &StateMark| mark.index.0.is_multiple_of(STATE_MARK_EVERY);
     marks.len() <= STATE_MARKS_LEN_MAX

@@ -20,9 +20,9 @@ pub type Outcome = Result<Bytes, ProposeError>;
 pub enum Effect {
     /// Send a message. It may get lost.
     Send {
-        /// The receiver.
+        /// The peer that receives the message.
         to: NodeId,
-        /// The message.
+        /// The message to send.
         message: PeerMessage,
     },
     /// Write, sync, release the messages behind the barrier and send them. Then feed `Input::Persisted`.
@@ -31,22 +31,22 @@ pub enum Effect {
     Apply(ApplyBatch),
     /// Run this local read. All entries that it must see are in earlier batches.
     Read {
-        /// The caller.
+        /// The ticket of the caller that waits for the read.
         ticket: Ticket,
         /// The read index: the read must see all entries up to it.
         index: Index,
-        /// The time of the read by the clock of the log, in milliseconds since 1970.
+        /// The time of the read, on the clock that gives entries their timestamps, in milliseconds since 1970.
         time_ms: u64,
     },
     /// Read entries back from the log, without blocking the runtime. Then feed `Input::Fetched`.
     Fetch {
-        /// The purpose, to be repeated in the input.
+        /// Why the entries are read. The runtime copies this value into `Input::Fetched`.
         purpose: FetchPurpose,
-        /// The first index.
+        /// The index of the first entry to read.
         from: Index,
-        /// The last index. Fewer entries are allowed.
+        /// The index of the last entry to read. The runtime may return fewer entries.
         through: Index,
-        /// The size limit. At least one entry is read.
+        /// The most bytes of entries to read. At least one entry is read.
         bytes_max: usize,
     },
     /// Take a snapshot after all batches that were handed over before. It is written while more entries are applied. When it is durable, feed
@@ -69,7 +69,7 @@ pub enum Effect {
     },
     /// Read a piece of a snapshot for a peer, without blocking the runtime. Then feed `Input::PieceRead`.
     ReadPiece {
-        /// The peer.
+        /// The peer that requested the piece.
         to: NodeId,
         /// The last entry of the snapshot.
         last: EntryId,
@@ -88,16 +88,16 @@ pub enum Effect {
     DiscardSnapshot,
     /// A proposal of a local caller is refused, or the leader has answered it.
     Answer {
-        /// The caller.
+        /// The ticket of the caller that gets the answer.
         ticket: Ticket,
         /// The result, with the recorded steps if the caller asked for them.
         answered: Answered,
     },
     /// A read of a local caller is refused.
     RefuseRead {
-        /// The caller.
+        /// The ticket of the caller whose read is refused.
         ticket: Ticket,
-        /// The reason.
+        /// Why the read is refused.
         error: ReadError,
     },
     /// The state of this node differs from that of other nodes. If a quorum agrees on another state, the node must stop at once with an error.
@@ -117,14 +117,14 @@ pub enum Effect {
     },
     /// A request about the cluster is answered.
     AnswerCluster {
-        /// The caller.
+        /// The ticket of the caller that gets the answer.
         ticket: Ticket,
-        /// The result.
+        /// The result of the cluster request.
         result: ClusterOutcome,
     },
-    /// The steps of a proposal with a trace context, for its distributed trace. They may be dropped.
+    /// The recorded steps of a proposal with a trace context, for distributed tracing. The runtime may drop them.
     Traced(Box<LeaderTrace>),
-    /// An event for the log of the node. Only `Fact::Members` needs an action: the runtime connects to the new members.
+    /// An event that the runtime logs. Only `Fact::Members` needs an action: the runtime connects to the new members.
     Fact(Fact),
 }
 
@@ -142,22 +142,22 @@ pub struct ApplyBatch {
 pub struct Waiting {
     /// The index of the entry.
     pub index: Index,
-    /// The caller.
+    /// The ticket of the waiting caller.
     pub ticket: Ticket,
     /// Whether the answer goes back to the replica, because it belongs to a peer or to the node's own session.
     pub forwarded: bool,
-    /// The steps so far, if a local caller asked for them. The replica keeps those of peers.
+    /// The recorded steps of the proposal, if a local caller asked for them. The steps of forwarded proposals stay in the replica.
     pub trace: Option<Box<Trace>>,
 }
 
-/// The purpose of reading entries back.
+/// Why entries are read back from the log on disk.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum FetchPurpose {
-    /// To send them to a peer that needs older entries than those in memory.
+    /// The entries are sent to a peer that needs older entries than those in memory.
     Peer(NodeId),
-    /// To repair the damaged log of a peer.
+    /// The entries repair the damaged log of a peer.
     Repair(NodeId),
-    /// To apply them on this node after a restart.
+    /// The entries are applied on this node, for example after a restart.
     Apply,
 }
 

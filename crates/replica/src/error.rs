@@ -2,14 +2,14 @@
 
 use quorate_core::types::NodeId;
 
-/// What a failed call may have done. It tells the caller whether a retry is safe. All other descriptions are derived from it.
+/// Whether a failed call may have taken effect. The fate tells the caller whether a retry is safe.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// It was not done and will not be: a retry is safe.
+    /// The call has not taken effect and never will: a retry is safe.
     NotAccepted,
-    /// It may have been done, or may still be done: retry with the same request id only.
+    /// The call may have taken effect, or may do so later: retry with the same request id only.
     Unknown,
-    /// It was done.
+    /// The call has taken effect.
     Applied,
 }
 
@@ -34,16 +34,15 @@ pub enum ProposeError {
     /// The command is above the size limit.
     #[error("the command has {bytes} bytes, the limit is {bytes_max}")]
     TooLarge {
-        /// Its size.
+        /// The size of the command, in bytes.
         bytes: usize,
-        /// The limit.
+        /// The largest allowed size of a command, in bytes.
         bytes_max: usize,
     },
     /// The proposal was sent and not answered in time. It may still be committed. Retry with the same request id.
     #[error("no answer in time: the outcome is unknown")]
     TimedOut,
-    /// The tables may have held an answer to this request and evicted it. The request may have been applied before. It is never applied from now
-    /// on.
+    /// The request may have been applied before, and its answer evicted from the session tables. From now on the request is never applied.
     #[error(
         "the answer to this request is no longer kept: it may have been applied before and is not applied now"
     )]
@@ -71,7 +70,7 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
-    /// What the failed proposal may have done.
+    /// Whether the failed proposal may have taken effect.
     pub fn fate(&self) -> Fate {
         match self {
             ProposeError::NoLeader { .. }

@@ -12,7 +12,7 @@ pub struct Trace {
     pub node: NodeId,
     /// When this node received the proposal, on its monotonic clock in microseconds.
     pub started_us: u64,
-    /// The steps so far.
+    /// The steps recorded so far.
     pub steps: Vec<Step>,
 }
 
@@ -41,20 +41,20 @@ impl Trace {
     }
 }
 
-/// The steps of a proposal with a trace context, as its leader recorded them. The answer to the caller has only the steps up to the answer; these go
-/// on until the other nodes have stored the entry.
+/// The steps of a proposal with a trace context, as the leader recorded them. Unlike the steps in the caller's answer, this recording continues until
+/// the other nodes have stored the entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderTrace {
     /// The W3C trace context (`traceparent`).
     pub traceparent: String,
     /// The W3C baggage.
     pub baggage: Option<String>,
-    /// The steps.
+    /// The steps that the leader recorded.
     pub trace: Trace,
 }
 
 impl LeaderTrace {
-    /// The steps so far of the proposal with this encoded command. `None` if the command has no trace context.
+    /// Combines `trace` with the trace context of the encoded `command`. `None` if the command has no trace context.
     pub(crate) fn of(trace: &Trace, command: &bytes::Bytes) -> Option<LeaderTrace> {
         let envelope = CommandEnvelope::decode(command).ok()?;
         let (traceparent, baggage) = (envelope.trace?, envelope.baggage);
@@ -69,32 +69,32 @@ pub struct Step {
     pub node: NodeId,
     /// Microseconds since that node received the proposal.
     pub at_us: u64,
-    /// The event.
+    /// What happened to the proposal in this step.
     pub what: StepKind,
 }
 
-/// The event of a step.
+/// What happened to a proposal in one recorded step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StepKind {
-    /// A node received it from a client.
+    /// A node received the proposal from a client.
     Accepted,
-    /// It was sent to the leader.
+    /// The proposal was forwarded to the leader.
     Forwarded {
-        /// The leader.
+        /// The leader to which the proposal was forwarded.
         leader: NodeId,
     },
-    /// The leader appended it to its log.
+    /// The leader appended the proposal to its log.
     Appended {
-        /// Its entry.
+        /// The id of the proposal's entry.
         entry: EntryId,
     },
-    /// A node has stored it on its disk.
+    /// A node has persisted the proposal's entry.
     Acknowledged {
-        /// The node.
+        /// The node that persisted the entry.
         by: NodeId,
     },
-    /// It is committed.
+    /// The proposal's entry is committed.
     Committed,
-    /// The state machine has answered it.
+    /// The state machine has applied the proposal.
     Applied,
 }

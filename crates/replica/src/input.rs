@@ -1,4 +1,4 @@
-//! The inputs of a replica. There is no other way to change one.
+//! The inputs of a replica. A replica changes only through its inputs.
 
 use bytes::Bytes;
 use quorate_core::entry::Entry;
@@ -29,7 +29,7 @@ pub struct Now {
 pub enum Piece {
     /// The piece was read.
     Here {
-        /// The snapshot that it belongs to.
+        /// The snapshot that the piece belongs to.
         name: SnapshotName,
         /// The number of the piece.
         piece: u64,
@@ -47,19 +47,19 @@ pub enum Piece {
 pub enum Input {
     /// Time has passed.
     Tick {
-        /// The number of ticks.
+        /// The number of ticks that have passed.
         elapsed: u64,
     },
     /// A message from a peer.
     Received {
-        /// The peer. The handshake has verified its id.
+        /// The peer that sent the message. The handshake has verified its id.
         from: NodeId,
-        /// The message.
+        /// The received message.
         message: PeerMessage,
     },
     /// A local caller proposes a command. It is answered exactly once: by the applier or by `Effect::Answer`.
     Propose {
-        /// The caller.
+        /// The ticket of the caller that waits for the answer.
         ticket: Ticket,
         /// The command. Without a request id, the replica uses the node's own session.
         command: CommandEnvelope,
@@ -71,7 +71,7 @@ pub enum Input {
     },
     /// A local caller wants a linearizable read. It is answered exactly once, by `Effect::Read` or `Effect::RefuseRead`.
     Read {
-        /// The caller.
+        /// The ticket of the caller that waits for the read.
         ticket: Ticket,
     },
     /// All writes up to this number are durable.
@@ -85,7 +85,7 @@ pub enum Input {
     Applied {
         /// The last index of the batch.
         through: Index,
-        /// Results that the replica must pass on: those of proposals of peers, and of opening the own session.
+        /// Outcomes that the replica must handle: of proposals that peers forwarded, and of the command that opens the node's own session.
         forwarded: Vec<(Ticket, crate::effect::Outcome)>,
         /// Sessions that are not open, although proposals of local callers used them. Nearly always empty.
         unknown_sessions: Vec<u128>,
@@ -98,21 +98,21 @@ pub enum Input {
     },
     /// Entries were read back from the log.
     Fetched {
-        /// The purpose that the effect named.
+        /// Why the entries were read, copied from `Effect::Fetch`.
         purpose: crate::effect::FetchPurpose,
         /// Consecutive entries. Empty if the log was compacted in the meantime.
         entries: Vec<Entry>,
     },
-    /// A snapshot of this node is durable. At the start, this is also the input for the snapshot that was found.
+    /// A snapshot of this node is durable. At startup, the runtime also reports the snapshot that it found on disk with this input.
     SnapshotTaken {
         /// The name of the snapshot.
         name: SnapshotName,
     },
     /// The snapshot of this node could not be written: the disk is full, or the state machine returned an error. Nothing has changed.
     SnapshotFailed,
-    /// Take a snapshot if the newest one does not cover this entry.
+    /// Take a snapshot if the newest snapshot does not cover the index `through`.
     SnapshotWanted {
-        /// The index of the entry. `u64::MAX` if the newest snapshot is damaged: then a new one is always taken.
+        /// The index that the snapshot must cover. `u64::MAX` if the newest snapshot is damaged: then a new one is always taken.
         through: Index,
     },
     /// The log was compacted.
@@ -122,11 +122,11 @@ pub enum Input {
     },
     /// A piece of a snapshot was read for a peer.
     PieceRead {
-        /// The peer.
+        /// The peer that requested the piece.
         to: NodeId,
         /// The last entry that the snapshot covers.
         last: EntryId,
-        /// The result.
+        /// The piece, or the reason why it could not be read.
         found: Piece,
     },
     /// A piece of the snapshot that this node fetches was stored.
@@ -135,7 +135,7 @@ pub enum Input {
         name: SnapshotName,
         /// The first piece that is missing.
         next: u64,
-        /// The number of pieces.
+        /// The total number of pieces of the snapshot.
         pieces: u64,
         /// The metadata of the snapshot, once all pieces are durable.
         whole: Option<SnapshotMeta>,
@@ -146,32 +146,32 @@ pub enum Input {
     PieceRefused,
     /// A connection to this peer was opened. The peer has accepted this node and its present start. Earlier messages may be lost.
     Linked {
-        /// The peer.
+        /// The peer that accepted the connection.
         peer: NodeId,
-        /// The number of the accepted start.
+        /// The start number of this node that the peer accepted.
         start: u64,
     },
-    /// This peer refuses this node, because it knows a newer start of it.
+    /// A peer refuses the connection, because the peer has seen a newer start of this node.
     OlderStart {
-        /// The peer.
+        /// The peer that refuses the connection.
         peer: NodeId,
-        /// The number of the newer start.
+        /// The newer start number of this node that the peer has seen.
         known: u64,
     },
-    /// A peer refuses this node, because it knows it with another data folder, or does not know it.
+    /// A peer refuses the connection, because the peer does not know this node, or knows this node with a different data folder.
     Disowned,
     /// Messages to this peer were dropped.
     Dropped {
-        /// The peer.
+        /// The peer that did not get the messages.
         peer: NodeId,
     },
     /// Start an election now (for tests and operators).
     Campaign,
     /// A local caller sends a request about the cluster. It is answered exactly once, by `Effect::AnswerCluster`.
     Cluster {
-        /// The caller.
+        /// The ticket of the caller that waits for the answer.
         ticket: Ticket,
-        /// The request.
+        /// The requested leadership transfer or membership change.
         request: ClusterRequest,
     },
     /// The request with this ticket was not sent, because the connection to the leader is down or full.

@@ -1,5 +1,5 @@
-//! Raises the feature level ([`Level`]) of the cluster. The leader proposes a higher level as soon as all members, learners included, understand it. An operator can
-//! configure a member to announce a lower level: this holds the level back, so that a return to the older release stays possible.
+//! Raises the feature level ([`Level`]) of the cluster. The leader proposes a higher level as soon as all members, learners included, understand it.
+//! An operator can configure a member to announce a lower level: this holds the level back, so that a return to the older release stays possible.
 
 use bytes::Bytes;
 use quorate_core::level::Level;

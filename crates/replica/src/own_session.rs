@@ -23,7 +23,7 @@ pub(crate) struct OwnSession {
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum State {
     Closed,
-    /// The command that opens it is on its way.
+    /// The command that opens the session was proposed and is not answered yet.
     Opening,
     Open,
 }
@@ -47,8 +47,8 @@ impl OwnSession {
         })
     }
 
-    /// The command that opens this session has ended: the session is open now, or closed after a failure. If the cluster remembers the id as that
-    /// of a closed session, a new session takes its place.
+    /// Handles the outcome of the command that opens the session. After a failure the session stays closed. If the cluster has closed a session with
+    /// the same id before, the node switches to a new id.
     pub(crate) fn on_opened(&mut self, outcome: &Outcome) {
         assert!(self.state == State::Opening, "a session is opened once at a time");
         self.state = if outcome.is_ok() { State::Open } else { State::Closed };
@@ -74,7 +74,7 @@ impl OwnSession {
         Some((self.id, sequence, acknowledged))
     }
 
-    /// This request is answered, or its caller was told that there will be no answer. Its reply can be acknowledged.
+    /// Marks a request as finished, with a reply or an error, so that later requests can acknowledge its sequence.
     pub(crate) fn on_answered(&mut self, session: u128, sequence: u64) {
         if session != self.id {
             return;

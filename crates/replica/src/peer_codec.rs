@@ -54,7 +54,7 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
 }
 
 impl PeerMessage {
-    /// Appends the kind and the body.
+    /// Appends the kind and the body of the message to `out`.
     fn put(&self, out: &mut Writer) {
         match self {
             PeerMessage::Raft(envelope) => {
@@ -172,7 +172,7 @@ wire! { enum ClusterRefusal {
     16 => NotTakenOver { to },
 } }
 
-/// The first size of the buffer for most messages, in bytes.
+/// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.
 const BODY_BYTES_ORDINARY: usize = 192;
-/// The bytes of a forwarded proposal beside its command.
+/// The encoded size of a forwarded proposal without its command, in bytes.
 const BYTES_BESIDE_COMMAND: usize = 17;

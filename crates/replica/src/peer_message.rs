@@ -51,11 +51,11 @@ pub enum PeerMessage {
     },
     /// The answer to `SnapshotAsk`.
     SnapshotPiece {
-        /// The snapshot.
+        /// The snapshot that the piece belongs to.
         name: SnapshotName,
         /// The number of the piece.
         piece: u64,
-        /// The bytes, with their checksum.
+        /// The content of the piece, with its checksum.
         bytes: Bytes,
     },
     /// The answer to `SnapshotAsk` if the snapshot does not exist any more.
@@ -63,14 +63,14 @@ pub enum PeerMessage {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// To the leader: the sender fetches this snapshot from another node, and the leader should keep the log behind it.
+    /// To the leader: the sender fetches this snapshot from another node, and the leader should keep the log entries after the snapshot.
     SnapshotFetching {
         /// The last entry of the snapshot.
         last: EntryId,
     },
     /// To all members: the sender's newest state marks, to be compared (`divergence`).
     StateMarks {
-        /// In the order of their indices.
+        /// The state marks, sorted by index.
         marks: Vec<StateMark>,
     },
     /// To a peer after the connection was opened: the addresses of all members. The runtime handles it.
@@ -82,7 +82,7 @@ pub enum PeerMessage {
     ClusterRequest {
         /// The sender's ticket.
         ticket: Ticket,
-        /// The request.
+        /// The requested leadership transfer or membership change.
         request: ClusterRequest,
     },
 }
@@ -103,16 +103,16 @@ impl PeerMessage {
 /// The answer of the leader to a request of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ForwardAnswer {
-    /// To a proposal: the result of the state machine or of the session tables.
+    /// The answer to a proposal: the outcome from the state machine or the session tables.
     Answered(Answered),
-    /// To a read.
+    /// The answer to a read request: the read index.
     ReadIndex {
         /// The index that the read must see.
         index: Index,
-        /// The time that the leader would give to an entry now, in milliseconds since 1970.
+        /// The timestamp that the leader would give to a new entry now, in milliseconds since 1970.
         time_ms: u64,
     },
-    /// To a request of an operator.
+    /// The answer to an operator's request about the cluster.
     Cluster(ClusterOutcome),
     /// The node does not lead, or has lost the leadership after it had appended the proposal. The outcome is unknown: ask the next leader, with the
     /// same request id.

@@ -16,7 +16,7 @@ use crate::request::{CommandEnvelope, RequestId};
 #[derive(Debug)]
 pub(crate) struct Proposals {
     pub(crate) callers: Callers<Proposal>,
-    /// The tickets of the proposals of peers. A repeated message does not add a second one.
+    /// Peer and ticket of each proposal that was forwarded to this node, so that a repeated message adds no duplicate.
     pub(crate) forwarded: BTreeSet<(NodeId, Ticket)>,
     /// The size of the commands of local callers.
     pub(crate) bytes: usize,
@@ -32,24 +32,24 @@ pub(crate) struct Proposal {
     /// The size of the command's body. For a proposal of a peer, that of the encoded command.
     pub(crate) bytes: usize,
     pub(crate) stage: Stage,
-    /// The peers to which it was forwarded. Only they can know the answer.
+    /// The peers to which the proposal was forwarded. Answers from other peers are ignored.
     pub(crate) asked: BTreeSet<NodeId>,
-    /// Whether a leader was ever asked to append it, or this node has appended it. Then it may still be applied.
+    /// Whether the proposal was ever forwarded to a leader or appended by this node. If so, it may still be applied.
     pub(crate) sent: bool,
     /// How many attempts in a row failed because the leader was overloaded.
     pub(crate) overloads: u8,
-    /// When it was accepted, on the monotonic clock.
+    /// When the replica accepted the proposal, on the monotonic clock in microseconds.
     pub(crate) admitted_us: u64,
-    /// The steps so far, if the caller asked for them.
+    /// The recorded steps of the proposal so far, if the caller asked for them.
     pub(crate) trace: Option<Box<Trace>>,
 }
 
 /// The command of a proposal.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// It has no request id yet, and waits for the node's own session.
+    /// The command has no request id yet, and waits for one from the node's own session.
     Unnamed(CommandEnvelope),
-    /// It has a request id. Each attempt sends the same bytes.
+    /// The command has a request id and is encoded. Each attempt sends the same bytes.
     Encoded {
         /// The encoded envelope.
         bytes: Bytes,
@@ -61,17 +61,17 @@ pub(crate) enum Command {
 /// The stage of a proposal.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// Not sent yet.
+    /// The proposal was not sent yet.
     New,
-    /// Refused, or its entry was replaced: it is sent again.
+    /// The proposal was refused, or its entry was replaced. It will be sent again.
     Refused,
-    /// Given to the protocol in this turn.
+    /// The proposal was passed to the Raft core in this turn.
     Offered,
-    /// In this node's log, under this id.
+    /// The proposal is in this node's log, with the given entry id.
     Appended(EntryId),
-    /// Its entry is committed and was handed to the applier, which gives the answer to this replica.
+    /// The proposal's entry is committed and was handed to the applier, which reports the outcome to this replica.
     Handed(EntryId),
-    /// Sent to this leader, and sent again if there is no answer.
+    /// The proposal was forwarded to the given leader. It is sent again if there is no answer.
     Forwarded(NodeId),
 }
 
@@ -86,7 +86,7 @@ impl Proposals {
         }
     }
 
-    /// The number of local callers, with the opening of the own session.
+    /// The number of unanswered local proposals, including the command that opens the node's own session.
     pub(crate) fn len(&self) -> usize {
         self.callers.len() - self.forwarded.len()
     }

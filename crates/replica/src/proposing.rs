@@ -70,8 +70,8 @@ impl Replica {
         if full { Err(ProposeError::Overloaded) } else { Ok(()) }
     }
 
-    /// Whether too many committed entries wait for the applier. This counts only on the leader, because there it limits the whole cluster. A
-    /// follower that is catching up can still forward proposals to the leader.
+    /// Whether this node leads and too many committed entries wait for its applier. A follower has no such limit: while it catches up, it can still
+    /// forward proposals to the leader.
     fn is_applier_behind(&self) -> bool {
         self.leads() && self.apply.through.0 - self.apply.applied.0 > self.config.apply_lag_len_max
     }
@@ -114,7 +114,7 @@ impl Replica {
         for (ticket, command, explain) in proposals {
             self.metrics.forwards_received += 1;
             if self.proposals.forwarded.contains(&(peer, ticket)) {
-                // A repeated message. The first one is answered when the entry is applied or the leadership is lost.
+                // A duplicate. The first copy of the proposal is answered when its entry is applied or the leadership is lost.
                 continue;
             }
             if !self.leads_since_last_turn() {
@@ -126,14 +126,14 @@ impl Replica {
             } else {
                 let bytes = command.len();
                 let command = Command::Encoded { bytes: command, own: None };
-                // The peer has a timeout for it.
+                // No timeout here: the forwarding peer has its own timeout for the proposal.
                 self.admit(Asker::Peer(peer, ticket), command, bytes, explain, u64::MAX);
             }
         }
     }
 
-    /// Sends all due proposals to the leader, or gives them to the own protocol if this node leads. Several proposals share a message up to its
-    /// size limit. Without a leader they wait.
+    /// Sends all due proposals to the leader, or passes them to the Raft core if this node leads. Several proposals share a message up to its size
+    /// limit. Without a leader the proposals wait.
     pub(crate) fn send_proposals(&mut self) {
         let Some(leader) = self.raft.leader() else {
             return self.refuse_unsent();
@@ -211,8 +211,7 @@ impl Replica {
         ticket
     }
 
-    /// There is a new leader. It gets the proposals that were sent to an earlier leader, and those that wait because an earlier leader refused
-    /// them.
+    /// After a leader change, schedules a resend of the proposals that were forwarded to an earlier leader or were refused.
     pub(crate) fn send_to_new_leader(&mut self) {
         let is_elsewhere =
             |caller: &Caller<Proposal>| matches!(caller.request.stage, Stage::Forwarded(_) | Stage::Refused);
@@ -247,7 +246,7 @@ impl Replica {
         self.waiters.push_back((entry.index, number));
     }
 
-    /// The own protocol has refused a proposal, so it is not in the log.
+    /// The Raft core of this node has refused a proposal, so the proposal is not in the log.
     pub(crate) fn on_refused(&mut self, number: u64, refusal: Refusal) {
         let Some(caller) = self.proposals.callers.get_mut(number) else {
             let retry_tick = self.tick.saturating_add(self.config.retry_pause_ticks);
@@ -256,12 +255,12 @@ impl Replica {
         let (asker, proposal) = (caller.asker, &caller.request);
         assert!(proposal.stage == Stage::Offered, "only an offered proposal is refused");
         let error = match refusal {
-            // Soon there is another leader, or this one continues.
+            // Retry: soon another node leads, or this leader accepts proposals again.
             Refusal::NotLeader { .. } | Refusal::HandingOver => return self.retry(number, false),
             Refusal::TooLarge => {
                 ProposeError::TooLarge { bytes: proposal.bytes, bytes_max: self.config.command_bytes_max }
             }
-            // A proposal that was never sent is refused at once. A wait would keep other proposals out, with the same result.
+            // Only a local proposal that was never sent fails at once. If it waited, it would fill the queue, and others would be refused.
             Refusal::Overloaded | Refusal::DiskFull if proposal.sent || !matches!(asker, Asker::Local(_)) => {
                 return self.retry(number, refusal == Refusal::Overloaded);
             }
@@ -271,7 +270,7 @@ impl Replica {
         self.end(number, Err(error), None);
     }
 
-    /// Handles the answer of a peer that was asked as the leader.
+    /// Handles the answer to a request that this node forwarded to `from` as the leader.
     pub(crate) fn on_forward_answer(&mut self, from: NodeId, number: u64, answer: ForwardAnswer) {
         let is_read = self.reads.asked(number, from);
         let proposal = self.proposals.get_mut(number).filter(|proposal| proposal.asked.contains(&from));
@@ -317,7 +316,7 @@ impl Replica {
         self.proposals.callers.send_at(number, self.tick);
     }
 
-    /// The log was cut after `last`. Proposals whose entries it has lost are retried.
+    /// The log was truncated after `last`. Retries the proposals whose entries were removed.
     pub(crate) fn retry_cut(&mut self, last: Index) {
         while let Some(&(_, number)) = self.waiters.back().filter(|(index, _)| *index > last) {
             self.waiters.pop_back();
@@ -388,7 +387,7 @@ impl Replica {
         }
     }
 
-    /// Answers the caller of a proposal. `steps` are the steps that the leader recorded.
+    /// Ends a proposal and answers its caller. `steps` are the trace steps that the leader recorded.
     pub(crate) fn end(&mut self, number: u64, mut outcome: Outcome, steps: Option<Vec<Step>>) {
         let Some(Caller { asker, request: proposal, .. }) = self.proposals.remove(number) else {
             return;
@@ -402,7 +401,7 @@ impl Replica {
                 if is_own {
                     self.proposals.session.on_opened(&outcome);
                 }
-                // The proposals that waited for the session get their ids now, or open it again after a failure.
+                // The proposals that waited for the session get their request ids now. If the opening failed, they trigger another attempt.
                 for number in std::mem::take(&mut self.proposals.unnamed) {
                     self.proposals.callers.send_at(number, self.tick);
                 }
@@ -457,5 +456,5 @@ impl Replica {
     }
 }
 
-/// The pause between retries doubles at most this many times, less one: up to 32 times the first pause.
+/// The most consecutive overload refusals that count for the backoff. Each after the first doubles the retry pause, up to 32 times the first pause.
 const OVERLOADS_COUNTED_MAX: u8 = 6;

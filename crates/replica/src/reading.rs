@@ -25,7 +25,7 @@ impl Replica {
         self.reads.push(Read { asker, deadline, time_ms: 0 });
     }
 
-    /// Refuses a read. A peer tries it again itself, so it needs no reason.
+    /// Refuses a read. A peer gets `NotLeader` instead of `error`, because the peer retries the read itself.
     pub(crate) fn refuse_read(&mut self, asker: Asker, error: ReadError) {
         match asker {
             Asker::Peer(peer, ticket) => self.reply(peer, ticket, ForwardAnswer::NotLeader),
@@ -44,7 +44,7 @@ impl Replica {
         }
     }
 
-    /// Sends one read request for all reads of this turn: to the own protocol if this node leads, otherwise to the leader.
+    /// Sends one read request for all reads of this turn: to the local Raft core if this node leads, otherwise to the leader.
     pub(crate) fn send_read_request(&mut self) {
         let Some(leader) = self.raft.leader().filter(|_| self.reads.wants_request(self.tick)) else { return };
         let number = self.next_number();
@@ -56,8 +56,8 @@ impl Replica {
         }
     }
 
-    /// A read request is answered. Its local reads now wait for the applier, and its peers get the index. Returns for how many reads and requests
-    /// of peers it was sent.
+    /// Handles the read index for read request `number`: local reads now wait for the applier, and waiting peers get the index. Returns how many
+    /// reads, local and of peers, shared the request.
     pub(crate) fn on_read_index(&mut self, number: u64, index: Index, time_ms: u64) -> u64 {
         let (peers, len) = self.reads.end(number, Some((index, time_ms)));
         for (peer, ticket) in peers {
@@ -77,7 +77,7 @@ impl Replica {
         }
     }
 
-    /// Serves the reads whose index was handed to the applier. Their effects follow the batches that they must see.
+    /// Serves each read once all entries up to its read index were handed to the applier. Its `Effect::Read` follows the batches with those entries.
     pub(crate) fn serve_reads(&mut self) {
         let handed = self.apply.handed;
         while let Some((index, reads)) = self.reads.next_served(handed) {
@@ -90,8 +90,7 @@ impl Replica {
         }
     }
 
-    /// A node with a full disk, or one that was removed, receives no new entries. Reads that must see them are refused at once instead of after
-    /// their timeout.
+    /// A node that has a full disk or was removed receives no new entries. It refuses reads that need new entries at once, not after their timeout.
     pub(crate) fn refuse_starved_reads(&mut self) {
         if self.reads.len(false) == 0 {
             return;

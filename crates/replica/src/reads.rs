@@ -18,7 +18,7 @@ pub(crate) struct Reads {
     waiting: Vec<Read>,
     /// No read request is sent before this tick, because the last one was refused. 0 after a change of the leader.
     pub(crate) not_before: u64,
-    /// The open read requests. Invariant: the ticks at which they are repeated rise with their numbers.
+    /// The unanswered read requests, by number. Invariant: a request with a higher number never has an earlier `resend_at`.
     requests: BTreeMap<u64, ReadRequest>,
     /// Local reads with a read index. They wait for the applier.
     confirmed: BTreeMap<Index, Vec<Read>>,
@@ -31,29 +31,29 @@ pub(crate) struct Reads {
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Read {
     pub(crate) asker: Asker,
-    /// The tick of the timeout. Peers have their own timeouts.
+    /// The tick at which the read times out. `u64::MAX` for a read of a peer, which has its own timeout.
     pub(crate) deadline: u64,
-    /// The time by the clock of the log, in milliseconds since 1970; 0 until the leader has confirmed the read.
+    /// The time of the read, on the clock that gives entries their timestamps, in milliseconds since 1970; 0 until the leader confirms the read.
     pub(crate) time_ms: u64,
 }
 
 /// One read request, for all reads of a turn.
 #[derive(Debug)]
 struct ReadRequest {
-    /// The node that was asked. This node itself, if it led.
+    /// The leader that was asked for the read index. It may be this node.
     of: NodeId,
-    /// The tick at which it is repeated.
+    /// The tick at which the request is sent again if there is no answer.
     resend_at: u64,
     reads: Vec<Read>,
 }
 
 impl Reads {
-    /// The number of reads of local callers or of peers.
+    /// The number of unanswered reads: of peers if `of_peers` is set, otherwise of local callers.
     pub(crate) fn len(&self, of_peers: bool) -> usize {
         self.lens[usize::from(of_peers)]
     }
 
-    /// Adds a read. That of a peer is sent at once: the peer has waited already.
+    /// Adds a read. A read of a peer ends the retry pause, because the peer has waited already.
     pub(crate) fn push(&mut self, read: Read) {
         let is_first = self.lens == [0, 0];
         self.expiry = if is_first { read.deadline } else { self.expiry.min(read.deadline) };
@@ -81,8 +81,8 @@ impl Reads {
         self.requests.insert(number, ReadRequest { of, resend_at, reads });
     }
 
-    /// Ends read request `number`. With a read index and a time, its local reads now wait for the applier. After a refusal they wait for another request.
-    /// Returns the peers to be answered, and the number of all reads. A request that is not open any more has none.
+    /// Ends read request `number`. If it is `confirmed`, its local reads now wait for the applier; otherwise they wait for another request. Returns
+    /// the peers to answer and the number of reads in the request: no peers and 0 if the request has ended before.
     pub(crate) fn end(
         &mut self,
         number: u64,

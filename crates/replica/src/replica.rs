@@ -50,8 +50,8 @@ pub struct Replica {
     pub(crate) proposals: Proposals,
     /// The leader was overloaded a moment ago: until this tick, new proposals of local callers are refused.
     pub(crate) leader_overloaded_until: u64,
-    /// The proposals that are in the log of this node, by the rising index of their entries. A later leader may replace an entry. This shows when the new
-    /// entry is handed to the applier, when this node appends at the same index, or when the log ends before that index.
+    /// Index and number of the proposals in this node's log, sorted by index. A later leader may replace an entry. The replica notices that when the
+    /// new entry is handed to the applier, when this node appends at the same index, or when the log ends before that index.
     pub(crate) waiters: VecDeque<(Index, u64)>,
     pub(crate) reads: Reads,
     pub(crate) apply: ApplyQueue,
@@ -78,13 +78,13 @@ pub struct Replica {
     divergence: Divergence,
     /// The feature level after the last applied entry. 0 if nothing was applied since the start.
     pub(crate) level: Level,
-    /// This leader proposes no higher feature level before this tick, because its last proposal may still be on its way.
+    /// This leader proposes no higher feature level before this tick, because its last such proposal may still be applied.
     pub(crate) level_not_before: u64,
     /// The timer of the state machine.
     pub(crate) timer: Timer,
     /// The peers that have accepted this process, and the number of the start that each accepted.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// The highest start number of this node because of which it was marked as behind.
+    /// The highest start number in a peer's refusal that has made this node mark itself as behind.
     marked_for: u64,
     /// Unanswered requests of operators.
     pub(crate) operators: Callers<ClusterCall>,
@@ -313,8 +313,8 @@ impl Replica {
         self.raft.role() == Role::Leader
     }
 
-    /// Whether this node leads and has led at the end of the last turn. Only then it takes requests of peers: a leader that has just been elected
-    /// is not known to them.
+    /// Whether this node leads now and already led this term at the end of the last turn. Only then does it accept requests of peers: the peers
+    /// cannot know a leader that was elected in this turn.
     pub(crate) fn leads_since_last_turn(&self) -> bool {
         self.leads() && self.leading == Some(self.raft.term())
     }
@@ -334,8 +334,8 @@ impl Replica {
     /// - If the peer had accepted this process before, the other process is the newer one, and this one stops.
     /// - Otherwise this process takes a start number above `known`, which the peer accepts.
     ///
-    /// The node may have caught up between two refusals. Then the same start does not mark it again: the next refusal would come too late as well,
-    /// and the node would never take the higher number.
+    /// If the node has caught up between two refusals, the same `known` does not mark it as behind again. Otherwise the node could catch up before
+    /// every refusal, and would never take the higher start number.
     fn on_older_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;
@@ -488,7 +488,7 @@ impl Replica {
         self.apply.on_apply_through(ready.apply_through);
         for fact in ready.facts {
             if fact == Fact::Paused {
-                // The log behind the last snapshot is removed at once. Another snapshot allows more to be removed.
+                // The disk is full: compact the log up to the last snapshot now, and request a new snapshot to compact more.
                 self.snapshot_policy.on_full();
                 self.cut_log();
             }
@@ -553,7 +553,7 @@ impl Replica {
         self.effects.extend(self.divergence.on_marks(&membership, node, from, marks).map(Effect::Diverged));
     }
 
-    /// Sends the marks of this turn to all other members.
+    /// Sends this node's new state marks to all other members.
     fn send_marks(&mut self) {
         let marks = std::mem::take(&mut self.divergence.untold);
         if marks.is_empty() {
@@ -582,5 +582,5 @@ impl Replica {
     }
 }
 
-/// Space for effects that are reserved in addition to one for each message.
+/// Extra capacity that a turn reserves in the list of effects, in addition to one slot for each message.
 const EFFECTS_SPARE_LEN: usize = 3;

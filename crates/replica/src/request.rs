@@ -26,7 +26,7 @@ pub enum CommandKind {
     User,
     /// Opens the session of the request id, whose sequence must be 0. Opening an open session changes nothing.
     OpenSession,
-    /// Raises the feature level to that in the body: two bytes in little-endian order. Only leaders propose it.
+    /// Raises the feature level to the level in the body (four bytes, `Level::to_bytes`). Only leaders propose this command.
     RaiseLevel,
     /// Wakes the state machine if its timer is due. The body is empty. Only leaders propose it.
     Wake,
@@ -46,10 +46,10 @@ pub struct CommandEnvelope {
     pub trace: Option<String>,
     /// The W3C baggage of a sampled proposal.
     pub baggage: Option<String>,
-    /// For requests with a key: how long ago the client sent the first copy when it sent this one, in milliseconds. 0 for the first copy. Keys
-    /// are evicted, and with this age the cluster knows whether an earlier copy may have been applied and its key evicted.
+    /// For requests with a key: the time between the client's first attempt and this attempt, in milliseconds; 0 for the first attempt. The age tells
+    /// the cluster whether an earlier attempt may have been applied and its key evicted since.
     pub age_ms: u64,
-    /// Whether a node generated the request id because the caller gave none. Then the state machine does not see it.
+    /// Whether a node generated the request id because the caller gave none. The state machine does not see a generated id.
     pub node_session: bool,
     /// The encoded command of the application.
     pub body: Bytes,

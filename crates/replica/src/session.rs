@@ -18,21 +18,21 @@ use crate::shared_map::{SharedMap, SharedQueue};
 /// The bounds of the tables. They decide which answers are kept, so they are the same on all nodes of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionLimits {
-    /// The most open sessions. One more closes the least recently used session.
+    /// The most open sessions. Above this limit, the least recently used session is closed.
     pub sessions_len_max: usize,
-    /// How many ids of closed sessions are remembered, so that none of them is opened again. One more drops the oldest id. Together with
-    /// [`SessionLimits::sessions_len_max`] it must be so large that no copy of a request is still under way when the id is dropped.
+    /// How many ids of closed sessions are remembered, so that none of them is opened again. Above this limit, the oldest id is dropped. Together
+    /// with [`SessionLimits::sessions_len_max`] it must be so large that no request of a session is still in flight when its id is dropped.
     pub forgotten_len_max: usize,
-    /// The most unacknowledged replies of one session. One more evicts the reply with the lowest sequence.
+    /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest sequence is evicted.
     pub session_replies_len_max: usize,
-    /// The most bytes of replies of one session, overhead included. More evict the replies with the lowest sequences.
+    /// The most bytes of replies of one session, overhead included. Above this limit, the replies with the lowest sequences are evicted.
     pub session_bytes_max: usize,
-    /// The most bytes of replies of all sessions. More evict replies of the largest session, so that a client which never acknowledges
-    /// loses its own replies and not those of others.
+    /// The most bytes of replies of all sessions. Above this limit, replies of the largest session are evicted, so that a client which never
+    /// acknowledges loses its own replies and not those of others.
     pub sessions_bytes_max: usize,
-    /// The most keys. One more evicts the oldest key.
+    /// The most request keys that are kept. Above this limit, the oldest key is evicted.
     pub keys_len_max: usize,
-    /// The most bytes of keys and their replies, overhead included. More evict the oldest keys.
+    /// The most bytes of keys and their replies, overhead included. Above this limit, the oldest keys are evicted.
     pub keys_bytes_max: usize,
 }
 
@@ -67,11 +67,11 @@ pub struct Sessions {
     pub(crate) sessions: BTreeMap<u128, Session>,
     /// The open sessions by their last use. Invariant: the inverse of `Session::used`, which is unique.
     by_use: BTreeMap<u64, u128>,
-    /// The number of the last use. It rises with each use of any session.
+    /// A counter that orders the sessions by their last use. It equals `Session::used` of the most recently used session.
     pub(crate) uses: u64,
     /// The ids of closed sessions, the oldest first. None of them is opened again: its requests may have been applied.
     pub(crate) forgotten: SharedQueue<u128>,
-    /// The same ids, to look them up. Invariant: holds each of `forgotten` once, and no open session.
+    /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `forgotten` once, and no open session.
     forgotten_ids: SharedMap<u128, ()>,
     /// The bytes of the replies of all sessions.
     bytes: usize,
@@ -87,7 +87,7 @@ pub struct Sessions {
 /// One open session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
-    /// The number of its last use.
+    /// The value of `Sessions::uses` when the session was last used.
     pub(crate) used: u64,
     /// No reply with this sequence or a lower one is kept: the client has acknowledged it, or it was evicted.
     pub(crate) floor: u64,
@@ -99,7 +99,7 @@ pub(crate) struct Session {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Answer {
-    /// The hash of the command, to notice that a caller uses the id for another one. 0 if a node made the id.
+    /// The hash of the command, to detect a request id that is reused for a different command. 0 if a node generated the id.
     pub(crate) command_hash: u64,
     pub(crate) kept: Kept,
 }
@@ -142,7 +142,7 @@ impl Sessions {
         true
     }
 
-    /// Looks up a request, at its place in the log. Also notes which replies the client acknowledges. Returns the answer if a copy of the request
+    /// Looks up a request when its entry is applied, and drops the replies that the client acknowledges. Returns the answer if a copy of the request
     /// was applied. `Ok(None)`: no copy was applied, so apply it, then [`record`](Sessions::record) the answer.
     ///
     /// `uptime_ms` is that of the entry (`Entry::uptime_ms`). `age_ms` tells for how long the client had been sending a request with a key. Both are
@@ -168,7 +168,7 @@ impl Sessions {
                     session.used = self.uses;
                     self.by_use.insert(session.used, *id);
                 }
-                // A request cannot acknowledge its own reply: a client that does so means the replies before it.
+                // A request cannot acknowledge its own reply, so `acknowledged` is capped below the request's sequence.
                 let floor = (*acknowledged).min(sequence.saturating_sub(1));
                 while session.answers.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor) {
                     self.bytes -= session.evict_lowest();
@@ -200,7 +200,7 @@ impl Sessions {
         first_ms < self.keys_since_ms
     }
 
-    /// Keeps the answer to a request of which no copy was applied before.
+    /// Stores the answer to a request that was applied for the first time.
     ///
     /// # Panics
     /// If the tables hold an answer to this request already: then it was applied twice.
@@ -283,7 +283,7 @@ impl Sessions {
         (self.sessions.len(), self.keys.len())
     }
 
-    /// Puts back a session from a snapshot.
+    /// Restores a session from a snapshot. Returns false if the session is inconsistent or a duplicate.
     pub(crate) fn restore_session(
         &mut self,
         id: u128,
@@ -298,7 +298,7 @@ impl Sessions {
         fresh && above && self.sessions.insert(id, Session { used, floor, answers, bytes }).is_none()
     }
 
-    /// Adds a new key, or one from a snapshot, the oldest first. Returns false if it is there already, or is older than the last one.
+    /// Adds a key with its answer; keys must be added oldest first. Returns false if the key exists already, or is older than the last key.
     pub(crate) fn add_key(&mut self, uptime_ms: u64, key: Bytes, answer: Answer) -> bool {
         self.keys_bytes += answer.len() + 2 * key.len();
         let in_order = uptime_ms >= self.keys_by_age.back().map_or(0, |(before_ms, _)| *before_ms);
@@ -318,7 +318,7 @@ impl Session {
 }
 
 impl Answer {
-    /// The answer for a copy of its request. A request with another command has the same id by mistake.
+    /// The stored answer for a repeated request, or `KeyReused` if the request has the same id but a different command.
     fn seen(&self, command_hash: u64) -> Result<Option<Kept>, ProposeError> {
         if self.command_hash == command_hash {
             Ok(Some(self.kept.clone()))
@@ -327,7 +327,7 @@ impl Answer {
         }
     }
 
-    /// The memory that it takes, in bytes. It includes the overhead, or a million empty replies would cost nothing.
+    /// The memory that the answer takes, in bytes. It includes the overhead; otherwise a million empty replies would count as 0 bytes.
     fn len(&self) -> usize {
         let reply = if let Kept::Reply(reply) = &self.kept { reply.len() } else { 0 };
         ANSWER_OVERHEAD_BYTES + reply
@@ -336,8 +336,8 @@ impl Answer {
 
 /// The memory of an answer beside its reply, in bytes: its node in the table, its hash, its buffer.
 const ANSWER_OVERHEAD_BYTES: usize = 96;
-/// The longest time that a copy of a request may take from the client into the log, in milliseconds. It covers slow networks, nodes that stand
-/// still for a while, and the time for which a node tries to reach a leader. A client that tells no age is protected for this time.
+/// The longest time that a copy of a request may take from the client into the log, in milliseconds. It covers slow networks, paused nodes, and the
+/// time for which a node tries to reach a leader. If a client sends no age, its retries are safe for this long.
 pub const KEY_DELAY_MS: u64 = 30_000;
-/// A session that must make room for others loses this fraction of its bytes at a time.
+/// When all sessions together exceed their byte limit, the largest session loses `1 / SHRINK_SHARE` of its bytes at a time.
 const SHRINK_SHARE: usize = 16;

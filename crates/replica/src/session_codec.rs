@@ -38,7 +38,7 @@ pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads what [`write`] wrote.
+/// Reads the tables of sessions and keys in the format of [`write`].
 pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<Sessions> {
     let mut tables = Sessions::new(limits);
     let limits = tables.limits.clone();

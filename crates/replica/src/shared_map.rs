@@ -11,7 +11,7 @@ pub(crate) struct SharedMap<K, V> {
     /// The chunks. The key of a chunk is at most its first key. Invariant: no chunk is empty or longer than `CHUNK_LEN_MAX`, its keys rise, and
     /// all of them are below the key of the next chunk.
     chunks: BTreeMap<K, Arc<VecDeque<(K, V)>>>,
-    /// Invariant: the sum of the lengths of the chunks.
+    /// The number of entries. Invariant: the sum of the lengths of the chunks.
     len: usize,
 }
 
@@ -66,7 +66,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             }
             return None;
         }
-        // The key is below all others. The first chunk takes the entry, and gets this key.
+        // The new key is the lowest. The entry goes into the first chunk, or a new one if that is full; the chunk is stored under the new key.
         let mut first = self.chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
         if first.len() < CHUNK_LEN_MAX {
             Arc::make_mut(&mut first).push_front((key.clone(), value));
@@ -98,7 +98,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         let chunk = Arc::make_mut(first.get_mut());
         let popped = chunk.pop_front();
         if chunk.len() < chunk.capacity() / 4 {
-            // Thousands of sessions may keep one reply each, after they had hundreds.
+            // Free unused capacity: thousands of sessions may each keep one reply in a chunk that once held hundreds.
             chunk.shrink_to(chunk.capacity() / 2);
         }
         if first.get().is_empty() {
@@ -113,7 +113,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 }
 
-/// The position of the key, or the one at which it belongs.
+/// `Ok` with the position of `key` in `chunk`, or `Err` with the position at which to insert it.
 fn find<K: Ord, V>(chunk: &VecDeque<(K, V)>, key: &K) -> Result<usize, usize> {
     match chunk.back() {
         Some((last, _)) if last < key => Err(chunk.len()),
@@ -166,7 +166,7 @@ impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
 
 impl<T: Clone + Eq> Eq for SharedQueue<T> {}
 
-/// The most entries of a chunk. A copy of one takes some microseconds, and a million entries make a few thousand chunks.
+/// The most entries of a chunk. Copying a chunk takes some microseconds, and a million entries make a few thousand chunks.
 const CHUNK_LEN_MAX: usize = 512;
 
 #[cfg(test)]
@@ -229,7 +229,7 @@ mod tests {
         }
     }
 
-    /// Commands wait for the clone, so it must copy references to chunks and not entries.
+    /// No command is applied while the session tables are cloned, so a clone must copy only references to chunks, not entries.
     #[test]
     fn a_copy_shares_all_chunks_and_a_change_copies_one() {
         let (mut map, mut queue) = (SharedMap::default(), SharedQueue::default());

@@ -1,7 +1,7 @@
-//! The transfer of a snapshot between two nodes: the fetching node and the node that supplies the pieces. The fetching node requests a few pieces
-//! at a time. So it controls the speed, receives nothing that it cannot store, and never requests a stored piece again. The supplier keeps the
-//! snapshot, and the log behind it, as long as it is asked for pieces. It does not have to be the leader: a snapshot is valid in every term, and
-//! a change of the leader does not interrupt the transfer.
+//! The transfer of a snapshot between two nodes: the fetching node and the node that supplies the pieces. The fetching node requests a few pieces at
+//! a time. So it controls the speed, receives nothing that it cannot store, and never requests a stored piece again. The supplier keeps the snapshot,
+//! and the log entries after it, as long as it is asked for pieces. It does not have to be the leader: a snapshot is valid in every term, and a
+//! change of the leader does not interrupt the transfer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,7 +31,7 @@ pub(crate) struct Fetch {
     stored: u64,
     /// The first piece that has not arrived. Invariant: at least `stored`.
     come: u64,
-    /// Pieces that arrived before an earlier one. Invariant: each is above `come` and below `asked`.
+    /// Pieces that arrived out of order. Invariant: each number is above `come` and below `asked`.
     parked: BTreeMap<u64, Bytes>,
     /// The first piece that was not requested. Invariant: at least `come`, and at most `stored` plus `snapshot_window_len`.
     asked: u64,
@@ -39,7 +39,7 @@ pub(crate) struct Fetch {
     heard_tick: u64,
     /// How many times in a row no piece arrived in time.
     retries: u64,
-    /// All pieces are stored, and the protocol was told.
+    /// Whether all pieces are stored and the snapshot was passed to the Raft core.
     pub(crate) whole: bool,
 }
 
@@ -104,8 +104,8 @@ impl Fetcher {
         next
     }
 
-    /// All pieces before `next` are stored. A new transfer may find pieces of an earlier one. Returns the transfer, or `None` if the pieces belong
-    /// to another snapshot.
+    /// Records that all pieces before `next` are stored, perhaps by an earlier transfer. Returns the current transfer, or `None` if the pieces do not
+    /// belong to it.
     pub(crate) fn on_stored(
         &mut self,
         name: SnapshotName,
@@ -163,7 +163,7 @@ pub(crate) struct Supplier {
     asks: VecDeque<Ask>,
     /// The number of pieces that are being read.
     reading: usize,
-    /// How many bytes may be sent now. Negative after a piece that was larger than the rest.
+    /// How many bytes the rate limit allows to be sent now. Negative after a piece that was larger than the remaining credit.
     credit_bytes: i64,
     /// The snapshot that each peer fetches, from this node or another one, and the tick at which the peer last said so.
     pins: BTreeMap<NodeId, (EntryId, u64)>,
@@ -188,7 +188,7 @@ impl Supplier {
         }
     }
 
-    /// A peer fetches this snapshot. The snapshot and the log behind it are kept for a while.
+    /// A peer fetches the snapshot `last`. The snapshot and the log entries after it are kept for a while.
     pub(crate) fn on_fetching(&mut self, peer: NodeId, last: EntryId, tick: u64) {
         self.pins.insert(peer, (last, tick));
     }
@@ -219,7 +219,7 @@ impl Supplier {
         self.credit_bytes = self.credit_bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
-    /// Whether requests wait only for the next tick.
+    /// Whether requests for pieces are waiting because the rate limit is used up.
     pub(crate) fn waits_for_credit(&self) -> bool {
         !self.asks.is_empty() && self.credit_bytes <= 0
     }

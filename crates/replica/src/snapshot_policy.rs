@@ -1,4 +1,4 @@
-//! When this node takes a snapshot, and how much of the log it keeps behind it.
+//! When this node takes a snapshot, and how far it compacts the log afterwards.
 //!
 //! A snapshot is due when the log since the last one is as long as that snapshot. So writing snapshots costs about as much as writing the log,
 //! for a state of any size, and after a restart the node applies at most about as many bytes of log as it reads from the snapshot.
@@ -77,12 +77,12 @@ impl SnapshotPolicy {
         self.not_before = not_before;
     }
 
-    /// The disk is full. A snapshot allows the log behind it to be removed.
+    /// The disk is full. Requests a snapshot if there are new entries, so that the log can be compacted further.
     pub(crate) fn on_full(&mut self) {
         self.wanted |= self.entries > 0;
     }
 
-    /// A snapshot of a peer has replaced the state. The entries before it do not count any more.
+    /// A snapshot of a peer has replaced the state. Restarts the count of entries and bytes for the next snapshot.
     pub(crate) fn on_installed(&mut self, last: EntryId) {
         self.taken_bytes = self.handed_bytes;
         self.entries = 0;
@@ -92,10 +92,10 @@ impl SnapshotPolicy {
 
     /// The last entry that may be removed from the log.
     ///
-    /// Between the last two snapshots, the leader keeps the entries that its slowest peer lacks: otherwise each snapshot would force every peer
-    /// that is a little behind to fetch it. A node that does not lead keeps all of these entries, because it may lead next. The log behind
-    /// `pinned`, the oldest snapshot that a peer is fetching, is kept too, if it has at most `snapshot_pin_log_bytes_max`: otherwise the peer would
-    /// fetch one snapshot after the other and never catch up.
+    /// Between the last two snapshots, the leader keeps the entries that its slowest peer lacks: otherwise each snapshot would force every peer that
+    /// is a little behind to fetch it. A node that does not lead keeps all of these entries, because it may lead next. The log after `pinned`, the
+    /// oldest snapshot that a peer is fetching, is kept too, if it has at most `snapshot_pin_log_bytes_max`: otherwise the peer would fetch one
+    /// snapshot after the other and never catch up.
     pub(crate) fn cut(
         &self,
         config: &ReplicaConfig,
@@ -113,5 +113,5 @@ impl SnapshotPolicy {
     }
 }
 
-/// How many snapshots of this node are remembered. A peer that fetches an older one gets no log behind it.
+/// How many snapshots of this node are remembered. No log entries are kept for a peer that fetches an older snapshot.
 const MARKS_LEN_MAX: usize = 64;

@@ -21,11 +21,11 @@ impl Replica {
         self.cut_log();
     }
 
-    /// Removes the log that no peer is likely to need.
+    /// Compacts the log, but keeps the entries that peers are likely to need.
     pub(crate) fn cut_log(&mut self) {
         if self.apply.installing.is_some() {
-            // The newest snapshot is not installed yet, and its installation may fail because the disk is full. If the log were removed now, the
-            // older snapshot would have no log behind it.
+            // The newest snapshot is not installed yet, and its installation may fail because the disk is full. Then the node still needs the entries
+            // after the older snapshot, so the log must not be compacted now.
             return;
         }
         let keep = self.supplier.pinned();
@@ -46,7 +46,7 @@ impl Replica {
         }
     }
 
-    /// Requests pieces, tells the leader about a transfer from another node, and reads the pieces that peers have requested.
+    /// Drives snapshot transfers: requests pieces, tells the leader if another node supplies them, and reads the pieces that peers have requested.
     pub(crate) fn move_pieces(&mut self) {
         if let Some(fetch) = &self.fetcher.fetch {
             let (source, last) = (fetch.source, fetch.last);
@@ -58,7 +58,7 @@ impl Replica {
                 self.send(source, PeerMessage::SnapshotAsk { last, piece });
             }
             let due = self.fetch_told_tick + self.config.snapshot_retry_ticks <= self.tick;
-            // After damage, this node may lead while it still fetches a snapshot.
+            // After damage to its log, this node may lead while it still fetches a snapshot. It must not send the message to itself.
             let is_elsewhere = |leader: &NodeId| *leader != source && *leader != self.raft.node();
             if let Some(leader) = self.raft.leader().filter(is_elsewhere)
                 && due
@@ -101,14 +101,14 @@ impl Replica {
         }
     }
 
-    /// Ends the transfer: the log has continued in the meantime, so the snapshot is not needed.
+    /// Ends the transfer and deletes its pieces, because this node does not need the snapshot any more.
     pub(crate) fn discard_snapshot(&mut self) {
         self.fetcher.fetch = None;
         self.effects.push(Effect::DiscardSnapshot);
     }
 
-    /// The protocol installs the received snapshot: as soon as that is durable, the log continues after it. Proposals that waited for earlier
-    /// entries cannot learn here what happened to them, so they are proposed again, under the same request id.
+    /// The Raft core installs the received snapshot; once that is durable, the log continues after the snapshot. This node will not apply the earlier
+    /// entries, so the proposals that wait for them are retried under the same request id.
     pub(crate) fn on_installing(&mut self, last: EntryId) {
         if self.apply.installing == Some(last.index) {
             // The installation is tried again, because the disk was full at first.
@@ -120,7 +120,7 @@ impl Replica {
         self.retry_cut(Index(0));
     }
 
-    /// The installation is durable. The applier restores the state from the snapshot.
+    /// Tells the applier to restore the state from a received snapshot, once its installation is durable.
     pub(crate) fn restore(&mut self) {
         let Some(last) = self.apply.take_restore(self.now.monotonic_us) else { return };
         assert!(self.raft.snapshot().index == last, "the newest snapshot is the one that was installed");

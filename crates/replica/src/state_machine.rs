@@ -76,7 +76,7 @@ pub trait StateMachine: Send + 'static {
 /// Writes the state as it was when `snapshot` was called.
 pub type Snapshot = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
-/// What `apply` can use beside the command and the state.
+/// Information about the current entry, which `apply` gets together with the command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Context {
     /// Term and index of the entry.
@@ -110,7 +110,7 @@ pub trait Codec: Sized + Send + 'static {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{what}")]
 pub struct DecodeError {
-    /// The expected and the found content.
+    /// A description of the error, such as "expected eight bytes, found 3 bytes".
     pub what: String,
 }
 

@@ -19,7 +19,7 @@ pub struct ReplicaStatus {
     pub applied_through: Index,
     /// Unanswered proposals of local callers.
     pub pending_len: usize,
-    /// The size of their commands, in bytes.
+    /// The size of the commands in unanswered proposals of local callers, in bytes.
     pub pending_bytes: usize,
     /// Unanswered proposals of peers at this node.
     pub forwarded_len: usize,
@@ -74,7 +74,7 @@ pub struct ReplicaMetrics {
     pub batches_handed: u64,
     /// How often this node lost the leadership, by reason.
     pub stepped_down: BTreeMap<&'static str, u64>,
-    /// Snapshots of this node, with the one that was found at the start.
+    /// Snapshots that this node has taken, including the snapshot that it found on disk at startup.
     pub snapshots_taken: u64,
     /// Snapshots that could not be written.
     pub snapshots_failed: u64,
@@ -98,14 +98,14 @@ pub struct ReplicaMetrics {
 /// longer ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
-    /// The counts.
+    /// The number of durations in each bucket.
     pub buckets: [u64; Histogram::BUCKETS],
     /// The sum of all durations, in microseconds.
     pub sum_us: u64,
 }
 
 impl Histogram {
-    /// The number of buckets. The last bound is about 67 seconds.
+    /// The number of buckets. The last bucket counts durations of about 34 seconds and more.
     pub const BUCKETS: usize = 27;
 
     /// Counts one duration.

@@ -34,7 +34,7 @@ impl Replica {
         self.operators.insert(number, asker, call, self.tick, deadline);
     }
 
-    /// Sends the due requests to the leader, or gives them to the own protocol if this node leads.
+    /// Sends the due cluster requests to the leader, or passes them to the Raft core if this node leads.
     pub(crate) fn send_cluster_requests(&mut self) {
         let Some(leader) = self.raft.leader() else {
             if self.is_removed() {
@@ -56,7 +56,7 @@ impl Replica {
         }
     }
 
-    /// Gives a request to the protocol of this node, which leads.
+    /// Passes a cluster request to the Raft core. This node must be the leader.
     fn begin_cluster_request(&mut self, number: u64) {
         let level = self.level;
         let call = &mut self.operators.get_mut(number).expect("only waiting requests are sent").request;
@@ -90,7 +90,7 @@ impl Replica {
         self.operators.send_at(number, not_before);
     }
 
-    /// This node has lost the leadership. Peers get back their requests that were not begun.
+    /// This node has lost the leadership. Answers `NoLeader` to the peers whose requests it has not begun, so that they ask the next leader.
     pub(crate) fn return_cluster_requests(&mut self) {
         let is_unbegun = |caller: &Caller<ClusterCall>| caller.asker.is_peer() && caller.request.is_unsent();
         for number in self.operators.all(is_unbegun) {
@@ -109,7 +109,7 @@ impl Replica {
         }
     }
 
-    /// The protocol of this node has ended a request.
+    /// Handles the result that the local Raft core reports for a cluster request.
     pub(crate) fn on_cluster_end(&mut self, number: u64, end: ClusterEnd) {
         let result = match end {
             ClusterEnd::Done { node } => Ok(node),
@@ -132,7 +132,7 @@ impl Replica {
         self.end_cluster(number, result);
     }
 
-    /// Answers the callers that wait for the next leader, if it is known.
+    /// Answers the callers of a leadership transfer, once the new leader is known.
     pub(crate) fn tell_successor(&mut self) {
         let (term, leader) = (self.raft.term(), self.raft.leader());
         let is_told = |caller: &Caller<ClusterCall>| matches!(caller.request.stage, CallStage::SteppedDown(from) if from < term);
@@ -170,5 +170,5 @@ impl Replica {
     }
 }
 
-/// The most unanswered requests of a node. Operators send them by hand. More are refused as `Overloaded`.
+/// The most unanswered cluster requests of a node. The limit is low because operators send them by hand. More are refused as `Overloaded`.
 pub(crate) const REQUESTS_LEN_MAX: usize = 64;

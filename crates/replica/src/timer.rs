@@ -1,6 +1,6 @@
 //! Durable timers. The state machine says at which time it wants to be woken ([`StateMachine::wake_at_ms`]). Once the next entry of the log would
-//! carry that time, the leader proposes a wake entry, and each node wakes its state machine when it applies that entry. So a timer fires at
-//! the same place of the log on all nodes, and exactly once, through restarts, leader changes, snapshots and jumps of clocks.
+//! carry that time, the leader proposes a wake entry, and each node wakes its state machine when it applies that entry. So a timer fires at the same
+//! index of the log on all nodes, and exactly once, through restarts, leader changes, snapshots and jumps of clocks.
 //!
 //! [`StateMachine::wake_at_ms`]: crate::state_machine::StateMachine::wake_at_ms
 
@@ -15,8 +15,8 @@ use crate::request::CommandKind;
 pub(crate) struct Timer {
     /// When the state machine wants to be woken, as of the last batch that was applied. In milliseconds since 1970.
     wake_at_ms: Option<u64>,
-    /// The wake entry that is on its way: the number of its proposal, and its index once it is appended. There is at most one. `None` after a
-    /// change of the leadership, because the entry may be lost.
+    /// The wake entry that was proposed and is not applied yet: its proposal number, and its index once it is appended. There is at most one. `None`
+    /// after a change of the leadership, because the entry may be lost.
     pub(crate) wake: Option<(u64, Option<Index>)>,
     /// Before this tick no wake entry is proposed, because the last one was refused.
     not_before: u64,
@@ -29,14 +29,14 @@ impl Timer {
         self.wake.take_if(|(_, index)| index.is_some_and(|index| index <= through));
     }
 
-    /// The proposal of this number has a place in the log.
+    /// Proposal `number` was appended at `index`. Stores the index if the proposal is the pending wake entry.
     pub(crate) fn on_accepted(&mut self, number: u64, index: Index) {
         if self.wake == Some((number, None)) {
             self.wake = Some((number, Some(index)));
         }
     }
 
-    /// The proposal of this number was refused. The next one waits until `retry_tick`.
+    /// Proposal `number` was refused. If it is the pending wake entry, the next attempt waits until `retry_tick`.
     pub(crate) fn on_refused(&mut self, number: u64, retry_tick: u64) {
         if self.wake == Some((number, None)) {
             self.wake = None;
@@ -46,8 +46,8 @@ impl Timer {
 }
 
 impl Replica {
-    /// A leader proposes a wake entry if the time of the state machine has come. Called once in a tick: a state machine that wants to be woken
-    /// again at once is woken with the next tick.
+    /// A leader proposes a wake entry if the timer of the state machine is due. Called once in a tick, so a timer that is due again at once fires in
+    /// a later tick.
     pub(crate) fn wake_machine(&mut self) {
         if self.next_wake_tick().is_none_or(|tick| tick > self.tick) {
             return;
@@ -67,7 +67,7 @@ impl Replica {
         Some(self.tick.saturating_add(left_ticks).max(self.timer.not_before))
     }
 
-    /// How late the timer is, by the time of the log. 0 if it is not due, or if this node does not lead.
+    /// How late the timer is, measured by the timestamp that a new entry would get. 0 if the timer is not due, or if this node does not lead.
     pub(crate) fn timer_late_ms(&self) -> u64 {
         let times = self.raft.next_entry_ms().zip(self.timer.wake_at_ms);
         times.map_or(0, |(now_ms, wake_at_ms)| now_ms.saturating_sub(wake_at_ms))

@@ -1,5 +1,5 @@
-//! Records on the leader which nodes have the entry of a recorded proposal on disk, and when it is committed. A proposal with a trace context is
-//! followed beyond its answer, because the slowest node often acknowledges after it.
+//! Records on the leader which nodes have persisted the entry of a traced proposal, and when it is committed. For a proposal with a trace context,
+//! recording continues after the caller is answered, because the slowest node often acknowledges later.
 
 use quorate_core::status::Status;
 use quorate_core::types::{EntryId, NodeId};
@@ -13,7 +13,7 @@ use crate::replica::Replica;
 #[derive(Debug)]
 pub(crate) struct CommittedTrace {
     pub(crate) entry: EntryId,
-    /// The leader waits no longer than until this tick for the acknowledgements.
+    /// The tick at which the leader stops waiting for acknowledgements and reports the trace.
     pub(crate) until_tick: u64,
     pub(crate) traced: LeaderTrace,
 }
@@ -60,7 +60,7 @@ impl Replica {
     }
 }
 
-/// Adds which nodes have the entry on disk, and whether it is committed.
+/// Adds steps to `trace`: one for each node that has persisted `entry`, and one if `entry` is committed.
 fn add_progress(trace: &mut Trace, entry: EntryId, status: &Status, now_us: u64) {
     let mut acknowledged = |by: NodeId| trace.add_once(now_us, StepKind::Acknowledged { by });
     if status.persisted >= entry.index {

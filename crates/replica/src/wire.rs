@@ -46,7 +46,7 @@ impl Reader {
         T::take(self)
     }
 
-    /// The number of a variant.
+    /// Reads the number of an enum variant (one byte).
     pub(crate) fn variant(&mut self) -> Result<u8, DecodeError> {
         self.0.try_get_u8().map_err(|_| DecodeError::new("the bytes end too early"))
     }
@@ -186,7 +186,7 @@ impl<T: Wire> Wire for Vec<T> {
 
     fn take(from: &mut Reader) -> Result<Vec<T>, DecodeError> {
         let len: usize = from.take()?;
-        // Each item has at least eight bytes. So no memory is allocated for items that cannot follow.
+        // Each item takes at least eight bytes, so the remaining bytes limit the allocation, even if the announced length is wrong.
         let mut items = Vec::with_capacity(len.min(from.0.len() / 8));
         for _ in 0..len {
             items.push(from.take()?);

@@ -1,4 +1,4 @@
-//! The accept loop, the limits of a connection, and its end when the server stops. HTTP/1.1 and HTTP/2 share one port.
+//! The accept loop, the limits of a connection, and the closing of connections when the server stops. HTTP/1.1 and HTTP/2 share one port.
 
 use std::convert::Infallible;
 use std::io;
@@ -65,7 +65,7 @@ pub(crate) async fn accept(
             }
             Err(_) => {
                 app.telemetry.connections_refused.inc();
-                // A client that uses TLS could not read the answer.
+                // The refusal is sent in plain text, so skip it if clients use TLS.
                 if tls.is_none()
                     && let Ok(place) = Arc::clone(&refusals).try_acquire_owned()
                 {
@@ -94,8 +94,8 @@ fn protocol(app: &App) -> auto::Builder<TokioExecutor> {
     builder
 }
 
-/// Encrypts a new connection if the server has certificates. `None` if the client does not take part in time, or has an
-/// invalid certificate.
+/// Performs the TLS handshake if the server has certificates. `None` if the client does not complete the handshake in time, or has an invalid
+/// certificate.
 async fn encrypt(
     stream: TcpStream,
     tls: Option<&Tls>,
@@ -137,7 +137,7 @@ async fn until_refused(tls: Option<Tls>, access: Access) {
     }
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it is closed.
 async fn serve(
     stream: Stream,
     access: Access,
@@ -161,7 +161,7 @@ async fn serve(
         })
     };
     let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service));
-    // Each wake-up of this task looks at the token. With a token of its own it takes no lock that other connections use.
+    // Each wake-up of this task polls the cancellation token. A child token avoids a lock that all connections share.
     let mut stopped = pin!(stopping.child_token().cancelled_owned());
     // The HTTP library ends dead HTTP/2 connections. This timer ends idle connections (no request yet, an incomplete head, or HTTP/2 with pings only),
     // and those with a client that does not read its answer. It costs less than a timer for each request.
@@ -229,7 +229,7 @@ const NEEDS_TLS: &str = concat!(
 const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// The maximum number of refused connections that get an answer at the same time. Further ones are closed without an answer.
 const REFUSALS_LEN_MAX: usize = 64;
-/// The time limit for this answer.
+/// The timeout for sending the answer to a refused connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -1,5 +1,5 @@
-//! Decides which principal may use which route. Without certificates everyone may do everything. Otherwise each request needs a *principal* with the role of its route:
-//! the holder of a client certificate, or of a bearer token.
+//! Decides which principal may use which route. If the server has no certificates, every client may do everything. Otherwise each request needs a
+//! *principal* (the holder of a client certificate or of a bearer token) with the role that the route requires.
 //!
 //! The principals are a table in the replicated state. A node uses its own copy, and asks the leader at most once in [`TABLE_AGE_MAX`] whether the copy is
 //! current. So a node that is cut off does not accept a revoked token for longer than that.
@@ -24,7 +24,7 @@ use crate::connection::Access;
 use crate::problem::Failure;
 
 /// Finds the principal of a request and checks its role. Adds the [`Caller`] to the request.
-/// `pattern` is that of its route.
+/// `pattern` is the path pattern of the request's route.
 pub(crate) async fn authorize(
     app: &App,
     access: &Access,
@@ -35,7 +35,7 @@ pub(crate) async fn authorize(
     let Access::ByCertificate(shown) = access else { return Ok(()) };
     let machine = match read_path(pattern, parts.uri.path()) {
         Ok(path) => path.into_iter().find(|(name, _)| *name == "machine").map(|(_, machine)| machine),
-        // The server refuses this path later. Until then it counts as a machine without a name.
+        // The invalid path is refused later. For the role check, treat it as a machine with an empty name.
         Err(_) => Some(String::new()),
     };
     let identified = identify(app, shown.as_ref(), &parts.headers).await;
@@ -43,7 +43,7 @@ pub(crate) async fn authorize(
     let decided = identified.and_then(|(caller, unknown)| match unknown {
         None if caller.may(role, machine.as_deref()) => Ok(caller),
         None => Err(forbidden(&caller, role, machine.as_deref())),
-        // Without a leader the roles are unknown. The holder of a certificate can still look for the cause.
+        // Without a leader the roles are unknown. A certificate holder may still read the cluster status, to diagnose the outage.
         Some(_) if role == Role::Reader && machine.is_none() => Ok(caller),
         Some(error) => Err(Failure::read(&error)),
     });
@@ -58,7 +58,7 @@ pub(crate) async fn authorize(
     Ok(())
 }
 
-/// The principal, and the reason why its roles are unknown, if they are.
+/// Authenticates the caller. If the roles of a certificate holder cannot be read, returns the caller without roles, and the read error.
 async fn identify(
     app: &App,
     shown: Option<&Shown>,
@@ -76,7 +76,7 @@ async fn identify(
     let holder = &shown.ok_or_else(|| unauthenticated(NO_CREDENTIALS))?.holder;
     let operator = |name| Ok((Caller { name, grants: vec![Grant::operator()], token: None }, None));
     let name = match holder {
-        // A node can change the replicated state directly, so less rights would not limit it.
+        // A node counts as an operator: it can change the replicated state directly, so fewer rights would not restrict it.
         Holder::Node(id) => return operator(format!("node {id}")),
         Holder::Client(name) => name.clone(),
     };
@@ -95,7 +95,7 @@ async fn identify(
     Ok((Caller { name, grants, token: None }, None))
 }
 
-/// Whether each client certificate is an operator: neither the settings nor the table name anyone.
+/// Whether every client certificate has the role operator. That is the case while `access.operators` and the table of principals are empty.
 fn everyone_operates(app: &App, table: &Principals) -> bool {
     app.access.operators.is_empty() && table.is_empty()
 }
@@ -128,14 +128,14 @@ pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     Ok(table)
 }
 
-/// Whether the caller of a long answer still has the roles with which it began. The connection itself ends when a certificate is no longer valid.
+/// Whether the token of a streaming caller is still valid, with unchanged roles. Certificates are checked by the connection instead.
 pub(crate) async fn is_valid(app: &App, caller: Option<&Caller>) -> bool {
     let Some((caller, token)) = caller.and_then(|caller| Some((caller, caller.token?))) else { return true };
     let table = table(app).await;
     table.is_ok_and(|table| table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants))
 }
 
-/// Waits until no node uses an older table than that of this log entry.
+/// Waits until no node uses a table of principals from before the log entry at `index`.
 pub(crate) async fn in_force(app: &App, index: u64) {
     let everywhere = async {
         loop {
@@ -147,11 +147,11 @@ pub(crate) async fn in_force(app: &App, index: u64) {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     };
-    // A node that does not answer asks for the current table after this time.
+    // After `TABLE_AGE_MAX`, even an unreachable node no longer trusts its old table, so the wait can end.
     let _ = tokio::time::timeout(TABLE_AGE_MAX + CLOCK_TOLERANCE, everywhere).await;
 }
 
-/// Tells the operator once after the start if every client certificate is an operator.
+/// Logs one warning after the start if every client certificate has the role operator.
 pub(crate) async fn tell_if_open(app: App) {
     if app.access.operators.is_empty()
         && app.node.ready().await.is_ok()
@@ -190,11 +190,11 @@ fn unauthenticated(detail: &str) -> Failure {
 
 const NO_CREDENTIALS: &str = "this node answers clients that show a certificate or a token";
 const SCHEME: &str = "Bearer ";
-/// The maximum age of the table on a node.
+/// How long a node uses its table of principals before it confirms with the leader that the table is current.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(1);
-/// How much longer a second may take on another node.
+/// A margin on top of `TABLE_AGE_MAX`, for nodes whose clocks run slower.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
-/// The time limit for a question about the current table.
+/// The timeout for a linearizable read of the table of principals.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The interval between two looks at the state of all nodes.
+/// The interval for polling whether all nodes have applied a change of the principals.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);

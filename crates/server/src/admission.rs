@@ -1,5 +1,5 @@
-//! The checks of every request before its route: there is memory for it, and its host is a name of this server. Routes that change something also need a
-//! header that a web page of another origin cannot send.
+//! The checks that run before every handler: there is enough memory for the request, and its `Host` is a name of this server. Routes that change
+//! something also need a header that a web page of another origin cannot send.
 //!
 //! The checks protect against attacks through a browser on the operator's machine. Any web page may send *simple* requests to `localhost`. With DNS
 //! rebinding (a host name of the attacker first resolves to the attacker's server and then to 127.0.0.1) it could even read the answers.
@@ -28,7 +28,7 @@ use crate::routes::{Handler, Route};
 use crate::stream::Streamed;
 use crate::{access, routes, telemetry};
 
-/// Answers a request: within its trace, with its metrics, and after all checks.
+/// Answers a request: runs the admission checks and the handler, and records the trace and the metrics.
 pub(crate) async fn answer(app: &App, connection: &Arc<Connection>, mut request: Request) -> Response {
     let begin = Instant::now();
     let (method, path) = (request.method().clone(), request.uri().path());
@@ -72,7 +72,7 @@ async fn admit(
     // An unknown route needs the lowest role.
     let (pattern, needs) = route.map_or(("", Some(Role::Reader)), |route| (route.path, route.needs));
     if let (Access::ByCertificate(_), Some(role)) = (&connection.access, needs) {
-        // The box keeps the future of the other requests small.
+        // Boxing keeps this future small for requests that need no authorization.
         Box::pin(access::authorize(app, &connection.access, &mut head, pattern, role)).await?;
     }
     let route = route.ok_or_else(|| routes::missing(&head.method, &head.uri))?;
@@ -104,7 +104,7 @@ async fn hold_answer(app: &App, mut exchange: Exchange, reads: bool, response: R
     }
     let (mut parts, body) = response.into_parts();
     let mut bytes = whole(body).await;
-    // The answer to a write is sent even without space: it is small, and "overloaded" would be wrong, because the write was applied.
+    // The answer to a write is sent even above the memory budget: it is small, and "overloaded" would be wrong for an applied write.
     if !exchange.grow(bytes.len()) && reads && bytes.len() > REQUEST_BYTES {
         let (refused, body) = overloaded().into_response().into_parts();
         parts = refused;
@@ -118,7 +118,7 @@ async fn whole(body: Body) -> Bytes {
     body.collect().await.unwrap_or_default().to_bytes()
 }
 
-/// Checks a request that changes something. A web page of another origin can only send forms and plain text without asking the server first.
+/// Protects writes against cross-site requests: requires a `Content-Type` that a browser sends to other origins only after a CORS preflight.
 fn deliberate(headers: &HeaderMap) -> Result<(), Failure> {
     let media_type = media_type(headers);
     if matches!(

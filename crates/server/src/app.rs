@@ -1,4 +1,4 @@
-//! The state that all handlers share: the node, the settings and the metrics. Handlers only translate; the replicated machines decide.
+//! The state that all handlers share: the node, the settings and the metrics. Also the helpers to propose and to read.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -39,7 +39,7 @@ impl std::ops::Deref for App {
     }
 }
 
-/// See [`App`].
+/// The shared data behind an [`App`] handle.
 pub(crate) struct AppState {
     pub(crate) node: Node<Registry>,
     pub(crate) members: Vec<MemberSettings>,
@@ -52,23 +52,23 @@ pub(crate) struct AppState {
     pub(crate) access: Rules,
     pub(crate) budget: Arc<Budget>,
     pub(crate) tracer: Tracer,
-    /// For requests with much work in one step, such as long answers. They run one after the other, so that small requests do not wait for all of them.
+    /// Makes expensive requests, such as long lists, run one at a time, so that they do not starve small requests.
     pub(crate) large: Semaphore,
-    /// The calls that wait for an instance.
+    /// The queues of `take` requests that wait for an instance.
     pub(crate) lines: Lines,
-    /// The readers of the feed.
+    /// Distributes new events to the readers of the feed.
     pub(crate) hub: Arc<Hub>,
-    /// See [`App::feed_word`].
+    /// The cached cluster part of feed positions; see [`App::feed_word`].
     pub(crate) feed_word: OnceLock<u32>,
     pub(crate) hooks: HookSettings,
-    /// Made with the first gRPC request.
+    /// The gRPC health and reflection services, started at the first gRPC request.
     pub(crate) grpc: OnceLock<Others>,
-    /// Ends long answers when the server stops.
+    /// Ends streamed answers when the server stops.
     pub(crate) stopping: CancellationToken,
 }
 
 impl App {
-    /// Refuses a command that an older node could not read: it must not enter the log. In a new cluster the level rises after a moment.
+    /// Fails if the cluster's feature level is below `needed`. Waits briefly first, because the level of a new cluster rises soon after its start.
     pub(crate) async fn needs_level(&self, what: &str, needed: u16) -> Result<(), Failure> {
         let is_reached = |level: u64| level >= u64::from(needed);
         if !is_reached(self.node.inspect(|status| status.feature_level)) {
@@ -136,16 +136,16 @@ impl App {
         explain: bool,
         timeout: Option<Duration>,
     ) -> Result<Proposed<Reply>, ProposeError> {
-        // The other requests that have arrived are read first. Then their proposals reach the node together and share a write.
+        // Yield, so that other pending requests are parsed first. Then their proposals reach the node together and share one disk write.
         tokio::task::yield_now().await;
         let mut pending = self.begin(headers, command, explain, timeout)?;
-        // Normally the node itself ends the proposal in time, because it knows whether the proposal may be applied. This timeout is for a node that hangs.
+        // Normally the node reports the timeout, because it knows whether the proposal may still be applied. This one covers a node that hangs.
         let patience = timeout.map(|timeout| timeout + NODE_SLACK);
         let proposed = within(patience, pending.answer()).await.unwrap_or(Err(ProposeError::TimedOut));
         proposed.map(|proposed| Proposed { steps: proposed.steps.filter(|_| explain), ..proposed })
     }
 
-    /// Proposes the command of a caller. The inner error is its rejection.
+    /// Validates and proposes a command. The outer error is a failed request, the inner error is a rejection of the command.
     pub(crate) async fn decide(
         &self,
         call: &Call,
@@ -166,7 +166,7 @@ impl App {
         }
     }
 
-    /// An index up to which this node has applied all entries that were answered before this call.
+    /// Performs a linearizable read and returns this node's applied index. The index covers all writes that were acknowledged before the call.
     pub(crate) async fn read_index(&self) -> Result<u64, Failure> {
         let index = async {
             self.node.read(|_| ()).await?;
@@ -175,8 +175,8 @@ impl App {
         index.await.map_err(|error: ReadError| Failure::read(&error))
     }
 
-    /// The rejection with the events that the state of the instance allows. The reply of the cluster does not have them; they follow from the definition,
-    /// which never changes. If this node has not applied the definition yet, it asks the leader. If there is no answer in time, the list is missing.
+    /// Adds the list of allowed events to a rejection. The list is computed from the definition, because the cluster's reply does not contain it. If
+    /// this node lacks the definition, it makes a linearizable read. If that read times out, the list is omitted.
     pub(crate) async fn complete(&self, machine: &str, rejected: Rejected) -> Rejection {
         let mut rejection = Rejection::from(rejected);
         let (Some(state), Some(version)) = (rejection.state.clone(), rejection.version) else {
@@ -204,7 +204,7 @@ impl App {
         self.read_with_time(call, |registry, _| read(registry)).await
     }
 
-    /// The same, with the present time of the cluster in milliseconds since 1970.
+    /// Like `read`, but the closure also gets the current time in milliseconds since 1970.
     pub(crate) async fn read_with_time<T: Send + 'static>(
         &self,
         call: &Call,
@@ -248,7 +248,7 @@ pub(crate) fn now_ms() -> u64 {
 /// The node has this additional time to report that a proposal has timed out.
 const NODE_SLACK: Duration = Duration::from_millis(500);
 
-/// The time limit for the list of allowed events.
+/// The timeout for looking up the allowed events that are added to a rejection.
 const ALLOWED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The result of a read, and for a stale read its age.
@@ -266,7 +266,7 @@ impl<T> ReadResult<T> {
         Ok(aged(json(200, &body(self.value)?), self.stale))
     }
 
-    /// The same with a text.
+    /// The HTTP answer: the result as text, and the age of a stale read in the headers.
     pub(crate) fn text(self, text: impl FnOnce(T) -> String) -> Response {
         aged(text(self.value).into_response(), self.stale)
     }
@@ -296,5 +296,5 @@ pub(crate) async fn within<T>(timeout: Option<Duration>, work: impl Future<Outpu
     }
 }
 
-/// The time for which a call waits for the feature level of a new cluster.
+/// How long a request waits for the cluster to reach the required feature level.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! The audit log: lines with the target `audit` for denied requests and for what definers and operators do. Each request has at most one line.
+//! The audit log (log target `audit`): at most one line for each request that is denied, or that needs the role definer or operator.
 //!
 //! A client without rights can send any number of requests, so the number of lines is limited. Denied and allowed requests have separate limits, so
 //! that a flood of denials does not hide a change.
@@ -13,7 +13,7 @@ pub(crate) struct Audit {
     allowed: Limit,
 }
 
-/// Counts the lines of one kind in the current second.
+/// A rate limiter that counts the audit lines of the current second.
 #[derive(Debug, Default)]
 struct Limit(Mutex<Window>);
 
@@ -41,7 +41,7 @@ impl Audit {
 impl Limit {
     /// Whether another line may be written. If so, returns how many lines were omitted since the last one.
     fn admit(&self, now: Instant) -> Option<u64> {
-        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
+        // A poisoned lock is safe to use: every update is a single step, so a panic cannot leave the data inconsistent.
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if window.began.is_none_or(|began| now.duration_since(began) >= SECOND) {
             (window.began, window.written) = (Some(now), 0);
@@ -56,9 +56,9 @@ impl Limit {
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The maximum number of lines of one kind in a second.
+/// The maximum number of audit lines per second. Denied and allowed requests are counted separately.
 const LINES_MAX: u32 = 20;
-/// The longest path in a line, in bytes. A path is ASCII.
+/// Request paths in the audit log are cut to this number of bytes. A path is ASCII.
 const PATH_BYTES_MAX: usize = 300;
 
 #[cfg(test)]

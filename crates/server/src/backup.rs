@@ -1,4 +1,4 @@
-//! `GET /v1/backup`: the file of a snapshot, read from the disk while the client receives it. At most two of its parts are in memory.
+//! `GET /v1/backup`: streams a snapshot file from the disk to the client. At most two chunks of the file are in memory.
 
 use axum::response::Response;
 use quorate::BackupError;
@@ -16,7 +16,7 @@ pub(crate) async fn backup(app: App, call: Call) -> Result<Response, Failure> {
     let backup = app.node.backup().await.map_err(|error| failure(&error))?;
     let left = backup.bytes();
     let (sender, parts) = mpsc::channel(1);
-    // This ends at the latest when the connection ends, because the receiver is dropped then.
+    // The task ends at the latest when the connection closes, because that drops the receiver of the channel.
     tokio::task::spawn_blocking(move || {
         for part in backup {
             if let Err(error) = &part {

@@ -1,4 +1,4 @@
-//! `POST /v1/proposals`: one JSON object a line, and one answer a line, as soon as it is known. Client and server may send at the same time.
+//! `POST /v1/proposals`: the request has one JSON object per line, and the answer has one line for each. Both are streamed at the same time.
 
 use std::io;
 use std::mem::take;
@@ -19,7 +19,7 @@ use crate::lines::{Answers, Intake, lines};
 use crate::problem::Failure;
 use crate::stream::Parts;
 
-/// Handles a batch.
+/// Handles `POST /v1/proposals`: a stream of proposals and creations.
 pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     if call.media_type().as_deref() != Some(MEDIA_TYPE) {
@@ -33,7 +33,7 @@ pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response,
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
     let exchange = Some(call.connection.begin());
     let patience = app.timeouts.answer;
-    // Both end at the latest with the connection, which drops the receiver.
+    // Both tasks end at the latest when the connection closes, because that drops the receiver of the channel.
     tokio::spawn(read(app, body, call.connection, intake));
     tokio::spawn(write(answers, sender));
     Ok(Parts { parts, left: None, exchange, patience }.answer(MEDIA_TYPE))
@@ -44,7 +44,7 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
     let (mut unread, line_bytes_max) = (BytesMut::new(), app.limits.body_bytes_max);
     let (mut held, mut is_skipping) = (connection.hold(), false);
     loop {
-        // Between two lines a client may pause.
+        // The timeout applies only within a line: a client may pause between two lines.
         let patience = (!unread.is_empty()).then_some(app.timeouts.body);
         let frame = tokio::select! {
             frame = within(patience, body.frame()) => frame,
@@ -55,7 +55,7 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
             Some(Some(Ok(frame))) => {
                 let mut data = frame.into_data().unwrap_or_default();
                 if is_skipping {
-                    // The rest of a line that is too long.
+                    // Discard the rest of a line that is too long.
                     let end = data.iter().position(|byte| *byte == b'\n');
                     is_skipping = end.is_none();
                     data = end.map_or_else(Bytes::new, |end| data.slice(end + 1..));
@@ -78,7 +78,7 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
             }
             Some(None) => true,
         };
-        // The bytes from before this frame have no line end.
+        // Search only the new frame: the earlier bytes contain no line break.
         let line_end = unread[before..].iter().rposition(|byte| *byte == b'\n').map(|at| before + at + 1);
         let whole = unread.split_to(if is_last { unread.len() } else { line_end.unwrap_or(0) });
         let lines = whole[..].split(|byte| *byte == b'\n');
@@ -103,7 +103,7 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
     }
 }
 
-/// Reads a line and counts its memory.
+/// Parses a line, and charges its size to the memory budget of the connection.
 fn parse(connection: &Arc<Connection>, line: &[u8], bytes_max: usize) -> (Result<BatchLine, Failure>, Held) {
     let mut held = connection.hold();
     if line.len() > bytes_max {
@@ -117,7 +117,7 @@ fn too_long(bytes_max: usize) -> Failure {
     Failure::new(ProblemCode::TooLarge, what, "send less data, or raise limits.body_bytes_max")
 }
 
-/// Writes the answers. Those that are there at the same time go out together.
+/// Writes the answers. Answers that are ready at the same time are sent in one chunk.
 async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
     let mut part = Vec::new();
     loop {
@@ -132,7 +132,7 @@ async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
             }
         };
         let Some(answer) = answer else { break };
-        // The types have no value that JSON cannot have.
+        // Serialization cannot fail: JSON can represent every answer.
         let _ = serde_json::to_writer(&mut part, &answer);
         part.push(b'\n');
         if part.len() >= PART_BYTES && sender.send(Ok(take(&mut part).into())).await.is_err() {
@@ -148,7 +148,7 @@ async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
 pub(crate) const MEDIA_TYPE: &str = "application/x-ndjson";
 /// The maximum number of lines that are parsed before they go to the node.
 const LINES_TOGETHER_MAX: usize = 256;
-/// The maximum number of parts that wait for the client.
+/// The maximum number of response chunks that are buffered for the client.
 const PARTS_LEN_MAX: usize = 4;
-/// Answers are sent when they are as large as this, in bytes, also if more are there.
+/// Buffered answers are sent when they reach this size in bytes, even if more answers are ready.
 const PART_BYTES: usize = 32 << 10;

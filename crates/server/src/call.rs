@@ -28,7 +28,7 @@ use crate::connection::{Connection, Held};
 use crate::problem::Failure;
 use crate::traces::RequestTrace;
 
-/// One request.
+/// A parsed HTTP request, as the handlers receive it.
 pub(crate) struct Call {
     /// The variable parts of the path with their names.
     path: Vec<(&'static str, String)>,
@@ -37,9 +37,9 @@ pub(crate) struct Call {
     trace: Option<Arc<RequestTrace>>,
     /// The principal that sent the request. `None`: the server has no certificates, so it does not know its callers.
     pub(crate) caller: Option<Arc<Caller>>,
-    /// The whole body, within its limit.
+    /// The complete request body. Its size was checked against the limit.
     pub(crate) body: Bytes,
-    /// The memory of the body, counted as long as the call exists.
+    /// The reservation for the body in the connection's memory budget. It is released when the call is dropped.
     held: Held,
     pub(crate) connection: Arc<Connection>,
 }
@@ -49,7 +49,7 @@ pub(crate) struct Call {
 pub(crate) enum Consistency {
     /// The read sees every write that was acknowledged before it, on any node.
     Linearizable,
-    /// The read sees the state of this node, and the answer has the age of this state.
+    /// The read sees the local state of this node, which may be outdated. The answer reports the age of the state.
     Stale,
 }
 
@@ -123,7 +123,7 @@ impl Call {
         })
     }
 
-    /// A part of the path, decoded. `name` is its name in the table of routes.
+    /// The decoded path parameter `name`, such as `machine` in `/v1/machines/{machine}`.
     pub(crate) fn path(&self, name: &str) -> String {
         self.path.iter().find(|part| part.0 == name).map(|part| part.1.clone()).unwrap_or_default()
     }
@@ -141,7 +141,7 @@ impl Call {
         Err(Failure::malformed(format!("unknown parameter `{unknown}`"), hint))
     }
 
-    /// A parameter as text.
+    /// A query parameter as text.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.query.get(name).map(String::as_str)
     }
@@ -158,7 +158,7 @@ impl Call {
         }
     }
 
-    /// A parameter as a number.
+    /// A query parameter as a number.
     pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Failure> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let wrong = |_| {
@@ -183,17 +183,17 @@ impl Call {
         })
     }
 
-    /// The last name of the previous page.
+    /// The decoded `?cursor=` parameter: where the previous page ended.
     pub(crate) fn cursor(&self) -> Result<Option<String>, Failure> {
         self.text("cursor").map(read_cursor).transpose()
     }
 
-    /// The time limit of the caller. The timeouts of the node apply too.
+    /// The `?timeout=` parameter. The timeouts of the node apply in addition.
     pub(crate) fn timeout(&self) -> Result<Option<Duration>, Failure> {
         self.duration("timeout")
     }
 
-    /// A parameter as a duration.
+    /// A query parameter as a duration.
     pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>, Failure> {
         let Some(text) = self.text(name) else { return Ok(None) };
         match humantime::parse_duration(text) {
@@ -273,7 +273,7 @@ impl Call {
         Ok(WriteHeaders { request_id, age: Duration::from_millis(age_ms), actor, trace: self.trace.clone() })
     }
 
-    /// Refuses a caller that may not ignore the rules of a machine. `what`: what the request does.
+    /// Refuses a caller without the role operator for `machine`. `what` describes the request for the error message.
     pub(crate) fn needs_operator(&self, machine: &str, what: &str) -> Result<(), Failure> {
         match self.caller.as_ref().filter(|caller| !caller.may(Role::Operator, Some(machine))) {
             None => Ok(()),
@@ -285,7 +285,7 @@ impl Call {
         }
     }
 
-    /// Refuses a change by force without a reason: later someone will ask for it.
+    /// Refuses a forced change if the caller gives no reason for it.
     #[expect(clippy::unused_self, reason = "it stands beside the other checks of a call")]
     pub(crate) fn needs_reason(&self, reason: Option<&str>) -> Result<(), Failure> {
         match reason.is_some_and(|reason| !reason.trim().is_empty()) {
@@ -304,7 +304,7 @@ impl Call {
         }
     }
 
-    /// A header that may be sent once. `name` is in lower case.
+    /// The value of a header. Fails if the header occurs more than once. `name` is in lower case.
     pub(crate) fn header(&self, name: &str) -> Result<Option<&str>, Failure> {
         let mut values =
             self.headers.iter().filter(|(found, _)| found.as_str() == name).map(|(_, value)| value);
@@ -322,13 +322,13 @@ impl Call {
     }
 }
 
-/// Reads a JSON object. Refuses values that the library would change.
+/// Parses a JSON object. Refuses duplicate keys and integers that `serde_json` would round.
 pub(crate) fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    // The library would accept an array with the values of the fields.
+    // `serde_json` would also accept an array of field values as a struct.
     if bytes.trim_ascii_start().starts_with(b"[") {
         return Err(Failure::malformed("the body is an array", "send a JSON object"));
     }
-    // One check of the whole text is faster than one for each string. If it fails, the library names the place.
+    // One UTF-8 check of the whole text is faster than one for each string. If it fails, `from_slice` reports the position of the error.
     let text = std::str::from_utf8(bytes);
     let read = text.map_or_else(|_| serde_json::from_slice(bytes), serde_json::from_str);
     let read = read.map_err(|error| Failure::json(&error))?;
@@ -360,7 +360,7 @@ pub(crate) fn media_type(headers: &HeaderMap) -> Option<String> {
     Some(value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
 }
 
-/// The problem if there is no memory for a request or an answer.
+/// The error that is returned if there is no memory for a request or an answer.
 pub(crate) fn overloaded() -> Failure {
     Failure::new(
         ProblemCode::Overloaded,
@@ -433,7 +433,7 @@ fn read_cursor(cursor: &str) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|_| wrong())
 }
 
-/// The maximum of `?timeout=`. The timeouts of the node are shorter.
+/// The maximum of every duration parameter, such as `?timeout=`. The timeouts of the node are shorter.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// The default of `?limit=`.
 const LIMIT_DEFAULT: usize = 100;

@@ -15,16 +15,16 @@ use crate::problem::Failure;
 /// The principal that sent a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Caller {
-    /// The name. It has no blanks, except for a node: `node 3`.
+    /// The name of the principal. Only the names of nodes contain a space, as in `node 3`.
     pub(crate) name: String,
-    /// The roles.
+    /// The roles of the principal.
     pub(crate) grants: Vec<Grant>,
-    /// The hash of the token that it has shown.
+    /// The hash of the caller's bearer token, if the caller used a token.
     pub(crate) token: Option<Hash>,
 }
 
 impl Caller {
-    /// Whether it has shown the certificate of a node.
+    /// Whether the caller has authenticated with the certificate of a node.
     pub(crate) fn is_node(&self) -> bool {
         self.name.contains(' ')
     }
@@ -52,7 +52,7 @@ impl Caller {
         Ok(actor)
     }
 
-    /// The request id that the cluster uses for an id of this caller.
+    /// Scopes a request id to this caller, so that the ids of different callers cannot collide.
     pub(crate) fn own_request(&self, request: RequestId) -> RequestId {
         match request {
             RequestId::Session { session, sequence, acknowledged } => {
@@ -61,21 +61,21 @@ impl Caller {
             RequestId::Key(key) => {
                 let mut own = format!("{}:", hex(&self.hash(b"key")[..8])).into_bytes();
                 own.extend_from_slice(&key);
-                // The history shows the key, so it stays readable if it fits.
+                // The history shows the key, so hash the key only if it is too long.
                 let fits = own.len() <= KEY_BYTES_MAX;
                 RequestId::Key(Bytes::from(if fits { own } else { hex(&Sha256::digest(&own)).into_bytes() }))
             }
         }
     }
 
-    /// The session that the cluster uses for a session of this caller.
+    /// Scopes a session id to this caller, so that the sessions of different callers cannot collide.
     pub(crate) fn own_session(&self, session: u128) -> u128 {
         let hash = self.hash(&session.to_be_bytes());
         u128::from_be_bytes(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
     }
 
     fn hash(&self, what: &[u8]) -> [u8; 32] {
-        // A name never has a zero byte, so the two parts cannot be confused.
+        // The zero byte is an unambiguous separator, because a name never contains it.
         Sha256::new().chain_update(&self.name).chain_update([0]).chain_update(what).finalize().into()
     }
 }

@@ -1,4 +1,4 @@
-//! The status of the cluster, and sessions.
+//! The routes for the cluster status, the settings of the node, and sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(200, &cluster))
 }
 
-/// The part of the answer that the status of the node gives. `commit`: the highest known commit index.
+/// Converts the status of a node into its entry in the cluster status. `commit`: the highest known commit index.
 pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
     let id = status.node;
     let configured = app.members.iter().find(|member| member.id == id).and_then(|member| member.api.clone());
@@ -91,7 +91,7 @@ pub(crate) async fn config(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(200, &NodeConfig { node: app.node.status().node, settings: app.settings.clone() }))
 }
 
-/// `POST /v1/sessions`.
+/// `POST /v1/sessions`: opens a client session.
 pub(crate) async fn open_session(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let OpenSession { id } = call.json()?;
@@ -109,5 +109,5 @@ pub(crate) async fn open_session(app: App, call: Call) -> Result<Response, Failu
 
 /// The default time for which `GET /v1/cluster` waits for the members.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
-/// The maximum of this time.
+/// The maximum time for which `GET /v1/cluster` waits for the members.
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);

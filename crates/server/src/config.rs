@@ -19,9 +19,9 @@ use crate::settings::{self, SETTINGS, Setting};
 /// The settings of a server. See [`ServerConfig::load`]. `ServerConfig::default()` is a cluster with one node on loopback addresses.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// The identity of the node.
+    /// The id and the data folder of the node.
     pub node: NodeSettings,
-    /// The cluster of the node.
+    /// The settings for forming or joining a cluster.
     pub cluster: ClusterSettings,
     /// The addresses on which the node listens.
     pub listen: ListenSettings,
@@ -50,16 +50,16 @@ pub struct ServerConfig {
     origins: BTreeMap<&'static str, Origin>,
 }
 
-/// The identity of the node.
+/// The id and the data folder of the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeSettings {
     /// The node id.
     pub id: u64,
-    /// The data folder.
+    /// The folder in which the node stores its log and its snapshots.
     pub data_dir: PathBuf,
 }
 
-/// The cluster of the node.
+/// The settings for forming or joining a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterSettings {
     /// The token that all members share.
@@ -70,23 +70,23 @@ pub struct ClusterSettings {
     pub join: Option<String>,
 }
 
-/// One initial member.
+/// One initial member of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberSettings {
     /// The node id, from 1.
     pub id: u64,
     /// The address for the other nodes: `host:port`.
     pub peer: String,
-    /// The address for clients, for the hints in answers: `host:port`.
+    /// The member's address for clients, which the server reports in its answers: `host:port`.
     pub api: Option<String>,
 }
 
 /// The addresses on which the server listens. Port 0 means any free port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListenSettings {
-    /// For clients.
+    /// The listen address for clients.
     pub api: String,
-    /// For the other nodes.
+    /// The listen address for the other nodes.
     pub peer: String,
     /// Additional host names of this node, for example of a load balancer. Requests for unknown host names are refused.
     pub hosts: Vec<String>,
@@ -98,44 +98,44 @@ pub struct ListenSettings {
 /// addresses. Nodes in `cluster.members` have their addresses there. Port 0 means the port of the listen address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AdvertiseSettings {
-    /// For clients, in the hints of answers: `host:port`.
+    /// The address at which clients reach this node, which the server reports in its answers: `host:port`.
     pub api: Option<String>,
-    /// For the other nodes: `host:port`.
+    /// The address at which the other nodes reach this node: `host:port`.
     pub peer: Option<String>,
 }
 
 /// The limits of the HTTP interface.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LimitSettings {
-    /// Open connections of clients. A further connection is answered 503 and closed.
+    /// The maximum number of open client connections. A further connection gets status 503 and is closed.
     pub connections_len_max: usize,
-    /// Open requests on one HTTP/2 connection. A further request waits in the client.
+    /// The maximum number of open requests on one HTTP/2 connection. A further request waits in the client.
     pub streams_len_max: u32,
-    /// The size of a request body, in bytes. A larger body is answered 413.
+    /// The maximum size of a request body, in bytes. A larger body gets status 413.
     pub body_bytes_max: usize,
-    /// The memory of all open requests, and of answers that clients have not read yet, in bytes. A further request is answered 429.
+    /// The maximum memory of all open requests and of answers that clients have not read yet, in bytes. A further request gets status 429.
     pub http_bytes_max: usize,
 }
 
 /// The timeouts of the HTTP interface.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TimeoutSettings {
-    /// For the head of a request, and for the time between two requests on a connection.
+    /// The timeout for receiving the head of a request, and for an idle connection between two requests.
     pub header: Duration,
-    /// For the body of a request.
+    /// The timeout for receiving the body of a request.
     pub body: Duration,
-    /// For each MiB of an answer that a client reads.
+    /// The time that a client may take to read each MiB of an answer.
     pub answer: Duration,
-    /// For open requests when the server stops.
+    /// How long the server waits for open requests during shutdown.
     pub shutdown: Duration,
 }
 
 /// The delivery of events to hooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HookSettings {
-    /// Signs the events, so that a receiver can check them. The same on all nodes.
+    /// The HMAC key that signs the events, so that a receiver can verify them. It must be the same on all nodes.
     pub secret: Option<String>,
-    /// The authorities that sign the certificates of receivers: a file in PEM form.
+    /// A PEM file with the root certificates for verifying HTTPS receivers.
     pub roots: PathBuf,
 }
 
@@ -144,14 +144,14 @@ pub struct HookSettings {
 pub struct TraceSettings {
     /// The base address of the collector, as in `http://127.0.0.1:4318`. `None`: nothing is exported.
     pub endpoint: Option<String>,
-    /// Every request with this number is traced, although it has no trace context. 0: none.
+    /// One in this many requests without a trace context is traced. 0 turns this sampling off.
     pub sample_one_in: u64,
 }
 
-/// The source of a value.
+/// Where the value of a setting comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// The default.
+    /// The built-in default value.
     Default,
     /// A line of the settings file.
     File(PathBuf, u64),
@@ -168,7 +168,7 @@ pub enum Origin {
 /// A setting from a flag of the command line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Override {
-    /// The setting, as in `listen.api`.
+    /// The name of the setting, as in `listen.api`.
     pub key: String,
     /// The value as text.
     pub value: String,
@@ -179,11 +179,11 @@ pub struct Override {
 /// One line of `config dump`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DumpedSetting {
-    /// The setting.
+    /// The name of the setting: `section.key`.
     pub key: &'static str,
-    /// The value. Secrets are masked.
+    /// The value of the setting. Secrets are masked.
     pub value: String,
-    /// The source of the value.
+    /// Where the value comes from, such as the settings file or a flag.
     pub origin: Origin,
     /// The purpose of the setting.
     pub about: &'static str,
@@ -288,7 +288,7 @@ impl ServerConfig {
         SETTINGS.iter().map(line).collect()
     }
 
-    /// Sets `key` to `value`. `source` is the place for messages.
+    /// Sets `key` to `value`. `source` says in error messages where the value came from.
     fn set(&mut self, key: &str, value: &str, source: &str, origin: Origin, faults: &mut Vec<String>) {
         match settings::find(key) {
             Err(unknown) => faults.push(format!("{source}: {unknown}")),
@@ -299,7 +299,7 @@ impl ServerConfig {
         }
     }
 
-    /// Stores the source of a value.
+    /// Records where the value of a setting came from.
     pub(crate) fn remember(&mut self, key: &'static str, origin: Origin) {
         self.origins.insert(key, origin);
     }
@@ -339,7 +339,7 @@ impl ServerConfig {
         }
     }
 
-    /// Checks the settings together.
+    /// Validates the settings, including the rules that involve several settings.
     pub(crate) fn check(&self, faults: &mut Vec<String>) {
         if self.node.id == 0 {
             faults.push("node.id: 0 is not a valid node id: ids start at 1".to_owned());
@@ -355,7 +355,7 @@ impl ServerConfig {
                 faults.push(format!("{key}: {what}"));
             }
         }
-        // One connection gets at most half of this memory.
+        // One connection gets at most half of `http_bytes_max`, and the largest body must fit into that share.
         if self.limits.http_bytes_max / 4 < self.limits.body_bytes_max {
             faults.push(
                 "limits.http_bytes_max: it must be at least four times limits.body_bytes_max".to_owned(),
@@ -403,7 +403,7 @@ impl ServerConfig {
         address_for_others(self.advertise.peer.as_ref(), bound)
     }
 
-    /// The address at which clients reach this node, which listens for them at `bound`. `None` as above.
+    /// The address at which clients reach this node. `None` if no address is configured and `bound` is a wildcard address such as `0.0.0.0`.
     pub(crate) fn advertised_api(&self, bound: SocketAddr) -> Option<String> {
         let own = self.cluster.members.iter().find(|member| member.id == self.node.id);
         own.and_then(|own| own.api.clone()).or_else(|| address_for_others(self.advertise.api.as_ref(), bound))
@@ -494,7 +494,7 @@ impl ServerConfig {
     }
 }
 
-/// The parts of an address for other machines. A name is not resolved, because perhaps only the other machines can resolve it.
+/// Splits an advertised address into host and port. The host is not resolved, because perhaps only other machines can resolve it.
 pub(crate) fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let is_unspecified = |host: &str| {
@@ -509,7 +509,7 @@ pub(crate) fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     }
 }
 
-/// The address for others: the configured one, with the bound port in place of port 0. If there is none, the bound address, unless it means all addresses.
+/// The address to advertise: `named`, with port 0 replaced by the bound port. Without `named` it is `bound`, unless that is a wildcard address.
 fn address_for_others(named: Option<&String>, bound: SocketAddr) -> Option<String> {
     match named.and_then(|named| host_and_port(named).ok()) {
         Some((host, 0)) => Some(format!("{host}:{}", bound.port())),
@@ -542,7 +542,7 @@ impl std::error::Error for ConfigError {}
 /// The format of the program's log.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines of text.
     #[default]
     Text,
     /// One JSON object on each line.

@@ -18,7 +18,7 @@ pub(crate) fn read(config: &mut ServerConfig, path: &Path, text: &str, faults: &
             reader.fault(at, error.message());
         }
     }
-    // The parser returns the keys by name. The faults are reported in the order of the file.
+    // The parser returns the keys sorted by name, so sort the errors back into the order of the file.
     let mut found = reader.faults;
     found.sort_by_key(|(at, _)| *at);
     faults.extend(found.into_iter().map(|(_, fault)| fault));
@@ -78,7 +78,7 @@ impl Reader<'_> {
         }
     }
 
-    /// `[[cluster.members]]` tables with `id`, `peer` and perhaps `api`.
+    /// Reads the `[[cluster.members]]` tables, each with `id`, `peer` and an optional `api`.
     fn members(&mut self, value: &Spanned<DeValue<'_>>) -> Result<(), (usize, String)> {
         let DeValue::Array(array) = value.get_ref() else {
             let what = "cluster.members: write one [[cluster.members]] table for each member";

@@ -43,15 +43,15 @@ pub(crate) enum Access {
 struct State {
     /// The bytes in use. Invariant: the bytes above `OWN_BYTES` are taken from the budget.
     held: usize,
-    /// The number of the next exchange.
+    /// The number for the next exchange (a request with its answer).
     next: u64,
-    /// The exchanges without a completely written answer. The value is the deadline for the client to read the answer, once there is an answer.
+    /// The requests whose answer is not completely written yet. Once the answer exists, the value is the client's deadline for reading it.
     open: BTreeMap<u64, Option<Instant>>,
-    /// The end of the last exchange.
+    /// The time at which the last request on the connection ended.
     idle_since: Instant,
 }
 
-/// Memory of a connection. It is returned when this is dropped.
+/// A reservation in the memory budget of a connection. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct Held {
     connection: Arc<Connection>,
@@ -65,7 +65,7 @@ pub(crate) struct Exchange {
     number: u64,
 }
 
-/// The result of a check of a connection.
+/// Whether a connection is in use, idle, or stalled.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Condition {
     /// The connection has an open request, or had one recently.
@@ -82,7 +82,7 @@ impl Budget {
         Budget { bytes_max, taken: AtomicUsize::new(0) }
     }
 
-    /// Takes bytes for a connection that already has `has` bytes of the budget. False if it would then have more than it leaves free.
+    /// Reserves `bytes` for a connection that already holds `has` bytes. Returns false if `has + bytes` exceeds the free part of the budget.
     fn take(&self, has: usize, bytes: usize) -> bool {
         let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
             let wanted = has.saturating_add(bytes);
@@ -99,12 +99,12 @@ impl Connection {
         Connection { budget, access, state: Mutex::new(state) }
     }
 
-    /// Starts to count the memory of a part of a request.
+    /// Creates an empty memory reservation on this connection.
     pub(crate) fn hold(self: &Arc<Self>) -> Held {
         Held { connection: Arc::clone(self), bytes: 0 }
     }
 
-    /// Starts an exchange.
+    /// Registers a new request as open until its answer is written.
     pub(crate) fn begin(self: &Arc<Self>) -> Exchange {
         let mut state = self.state();
         let number = state.next;
@@ -127,13 +127,13 @@ impl Connection {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
+        // A poisoned lock is safe to use: every update is a single step, so a panic cannot leave the data inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Held {
-    /// Takes more bytes. False if there is no memory for them.
+    /// Reserves `bytes` more bytes. Returns false if the memory budget does not allow it.
     #[must_use]
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         let mut state = self.connection.state();
@@ -148,7 +148,7 @@ impl Held {
 }
 
 impl Held {
-    /// Takes as many bytes more as are missing to this number. False if there is no memory for them.
+    /// Grows the reservation to at least `bytes` in total. Returns false if the memory budget does not allow it.
     #[must_use]
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
         self.grow(bytes.saturating_sub(self.bytes))
@@ -164,25 +164,25 @@ impl Drop for Held {
     }
 }
 
-/// The part of a connection's bytes that comes from the budget.
+/// The part of a connection's memory that exceeds `OWN_BYTES`, and so counts against the shared budget.
 fn shared(held: usize) -> usize {
     held.saturating_sub(OWN_BYTES)
 }
 
 impl Exchange {
-    /// Takes more bytes. False if there is no memory for them.
+    /// Reserves `bytes` more bytes. Returns false if the memory budget does not allow it.
     #[must_use]
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         self.held.grow(bytes)
     }
 
-    /// Sets or removes the time limit for the client to read the next part of a long answer.
+    /// Sets or removes the time limit for the client to read the next chunk of a streamed answer.
     pub(crate) fn expect_reading(&self, patience: Option<Duration>) {
         let deadline = patience.and_then(|patience| Instant::now().checked_add(patience));
         self.held.connection.state().open.insert(self.number, deadline);
     }
 
-    /// The bytes of the answer. The exchange ends when the connection has written them. The client has the time `patience` for each MiB.
+    /// Wraps the answer so that the exchange ends when the bytes are written. The client may take `patience` to read each MiB.
     pub(crate) fn answer(self, bytes: Bytes, patience: Duration) -> Bytes {
         let mebibytes = u32::try_from(bytes.len() >> 20).unwrap_or(u32::MAX).saturating_add(1);
         self.expect_reading(Some(patience.saturating_mul(mebibytes)));
@@ -224,7 +224,7 @@ mod tests {
 
     use super::{Access, Budget, Condition, Connection, OWN_BYTES};
 
-    /// Q12: some greedy connections took the whole budget, and no other one could write.
+    /// Regression test: some greedy connections took the whole budget, and no other one could write (Q12).
     #[test]
     fn whatever_others_hold_a_small_request_finds_room() {
         let budget = Arc::new(Budget::new(1 << 20));

@@ -19,7 +19,7 @@ use crate::call::{Call, write_cursor};
 use crate::problem::{Failure, json};
 use crate::translate;
 
-/// `PUT /v1/machines/{machine}`.
+/// `PUT /v1/machines/{machine}`: checks a definition and adds it as a version of the machine.
 pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let timeout = call.timeout()?;
@@ -65,7 +65,7 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(if created { 201 } else { 200 }, &applied))
 }
 
-/// `GET /v1/machines`.
+/// `GET /v1/machines`: lists the machines that the caller may read.
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["limit", "cursor", "consistency", "timeout"])?;
     let (limit, after) = (call.limit()?, call.cursor()?);
@@ -80,7 +80,7 @@ pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     })
 }
 
-/// `GET /v1/machines/{machine}`.
+/// `GET /v1/machines/{machine}`: returns a definition, by default the newest version.
 pub(crate) async fn get(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["version", "consistency", "timeout"])?;
     let machine = call.path("machine");
@@ -100,7 +100,7 @@ pub(crate) async fn get(app: App, call: Call) -> Result<Response, Failure> {
     })
 }
 
-/// `DELETE /v1/machines/{machine}`.
+/// `DELETE /v1/machines/{machine}`: deletes a machine without instances.
 pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let machine = call.path("machine");
@@ -116,7 +116,7 @@ pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(deletion.meaning().status, &deletion))
 }
 
-/// `GET /v1/machines/{machine}/diagram`.
+/// `GET /v1/machines/{machine}/diagram`: draws the machine as text, SVG or Mermaid.
 pub(crate) async fn diagram(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["format", "version", "consistency", "timeout"])?;
     let (machine, version) = (call.path("machine"), call.number("version")?);
@@ -157,7 +157,7 @@ fn format(call: &Call) -> Result<Format, Failure> {
     }
 }
 
-/// Refuses a definition of another machine than the one in the path, because the caller may have sent the wrong file.
+/// Refuses a definition whose machine name differs from the name in the path, because the caller may have sent the wrong file.
 fn check_name(machine: &str, definition: &Definition) -> Result<(), Failure> {
     if definition.name() == machine {
         return Ok(());
@@ -180,7 +180,7 @@ async fn check_migration(app: &App, definition: &Arc<Definition>) -> Result<(), 
     ))
 }
 
-/// Whether the definition is new.
+/// True if the definition was added, false if it existed already. All other outcomes become errors.
 fn became_new(defined: &Defined) -> Result<bool, Failure> {
     let Defined { outcome, machine, version, .. } = defined;
     let (code, detail, hint) = match outcome {

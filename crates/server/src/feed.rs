@@ -1,8 +1,8 @@
 //! Readers of the feed: `GET /v1/watch`, and the hooks.
 //!
-//! A reader first reads the events since its position from the state, and then gets new ones from the hub (`hub.rs`): one task for all readers of this node. So the
-//! number of readers costs the state machine nothing. If a reader is too slow for the hub, it reads from the state again. Only when its next event is no longer
-//! kept, it ends, and is told.
+//! A reader first reads past events from the state machine, and then gets new events from the hub (`hub.rs`), a single task for all readers of this
+//! node. So readers that are up to date put no load on the state machine. A reader that is too slow for the hub reads from the state machine again.
+//! If the feed no longer keeps its next event, the reader ends with an error.
 
 use quorate::ReadError;
 use quorate_api::feed::{Event, EventFilter, Place, Position};
@@ -16,17 +16,17 @@ use crate::hub::{CLEAN_INTERVAL, GATHER_TIME, News, PAGE_LEN};
 use crate::problem::Failure;
 use crate::{signed, translate};
 
-/// Reads the feed from a place on.
+/// Reads the events of the feed that follow a given position.
 pub(crate) struct Reader {
     app: App,
     filter: EventFilter,
-    /// The events up to this place were returned, or the reader does not want them.
+    /// The events up to this position were returned, or skipped because of the filter.
     pub(crate) place: Place,
     state: State,
 }
 
 enum State {
-    /// Events from the state, and then those of the hub.
+    /// The reader catches up on past events from the state machine. New events wait in `news`.
     Past {
         events: std::vec::IntoIter<FeedEvent>,
         through: Place,
@@ -50,14 +50,14 @@ impl Reader {
         Reader { app: app.clone(), filter, place, state: State::Nothing }
     }
 
-    /// The next event. Waits until there is one. If this is cancelled, no event is lost.
+    /// Waits for the next event. Cancel-safe: no event is lost if the future is dropped.
     pub(crate) async fn next(&mut self) -> Result<FeedEvent, End> {
         loop {
             match &mut self.state {
                 State::Nothing => {
                     let mut news = self.app.hub.subscribe(&self.app.node, &self.filter);
                     let Some(News::Joined) = news.recv().await else {
-                        // The hub has ended. It starts again with the next subscription, if the node still runs.
+                        // The task that distributes events (the hub) has ended. The next subscription restarts it, if the node still runs.
                         page(&self.app, self.place, &self.filter).await?;
                         tokio::time::sleep(GATHER_TIME).await;
                         continue;
@@ -91,7 +91,7 @@ impl Reader {
         }
     }
 
-    /// Moves the place behind events that the reader does not want. Otherwise a reader that rarely gets an event would soon be behind the oldest one.
+    /// Advances the position past events that the filter excludes. Otherwise the feed could evict the position of a reader with rare matches.
     pub(crate) fn pass(&mut self) {
         let State::News(news) = &self.state else { return };
         let through = self.app.hub.through();
@@ -115,7 +115,7 @@ async fn page(app: &App, place: Place, filter: &EventFilter) -> Result<FeedPage,
 }
 
 impl App {
-    /// The first part of all positions: a hash of the cluster's id and of the time at which its feed began. 0: there is no feed yet.
+    /// The cluster part of all feed positions: a hash of the cluster id and of the start time of the feed. 0: there is no feed yet.
     pub(crate) async fn feed_word(&self) -> u32 {
         if let Some(word) = self.feed_word.get() {
             return *word;
@@ -127,7 +127,7 @@ impl App {
         *self.feed_word.get_or_init(|| u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]]))
     }
 
-    /// The place of a position that a client has sent, or the present end of the feed.
+    /// Validates a feed position from a client and returns its `Place`. Without a position, returns the current end of the feed.
     pub(crate) async fn place(&self, from: Option<Position>) -> Result<Place, Failure> {
         self.needs_level("the feed needs", FEED_LEVEL).await?;
         let read = async || {
@@ -137,7 +137,7 @@ impl App {
         let (start, end) = match read().await? {
             Some(ends) => ends,
             None => {
-                // The feed begins with the next command of a cluster that has the level. This one changes nothing.
+                // The feed starts with the first command that is applied at `FEED_LEVEL`, so propose a command without effect.
                 let nothing = Command::Hook { name: "none".to_owned(), change: HookChange::Remove };
                 self.node.propose(nothing).await.map_err(|error| Failure::propose(&error))?;
                 read().await?.ok_or_else(|| Failure::internal(Fate::NotAccepted))?
@@ -161,7 +161,7 @@ impl App {
         Position { cluster: self.feed_word.get().copied().unwrap_or_default(), place }
     }
 
-    /// An event as clients see it.
+    /// Converts a feed event into the type of the HTTP interface.
     pub(crate) fn event(&self, event: &FeedEvent) -> Result<Event, Failure> {
         let mut record = event.record().try_map_data(|text| translate::read_data(&text))?;
         signed::complete(&mut record)?;
@@ -186,7 +186,7 @@ mod tests {
     use crate::app::App;
     use crate::config::ServerConfig;
 
-    /// The hub then passes over the events that are gone, so its readers must look for themselves.
+    /// The hub skips events that were evicted before it could read them. Its readers must still detect the gap.
     #[tokio::test]
     async fn a_reader_is_told_that_events_are_gone_also_if_the_hub_has_missed_them() {
         let directory = tempfile::tempdir().unwrap();
@@ -208,7 +208,7 @@ mod tests {
             |id: u64| Command::Create { machine: "lifecycle".into(), id: id.to_string(), context: None };
         app.node.propose(create(0)).await.unwrap();
         assert!(reader.next().await.is_ok());
-        // Now it waits for the hub.
+        // The reader has caught up, and now waits for new events from the hub.
         let nothing = tokio::time::timeout(Duration::from_millis(200), reader.next()).await;
         assert!(nothing.is_err(), "{nothing:?}");
         // One entry with more events than the feed keeps.

@@ -40,19 +40,19 @@ use crate::proto::{OBJECTS, Others, SERVICE, Unary, plain};
 use crate::watch::{BEAT, may_read, problem};
 use crate::{access, admission};
 
-/// Whether a request is for this interface.
+/// Whether the content type of a request is gRPC.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let media_type = headers.get(header::CONTENT_TYPE);
     media_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The parts of a call.
+/// The context of one gRPC call: server state, connection, headers and timeout.
 #[derive(Clone)]
 struct Caller {
     app: App,
     connection: Arc<Connection>,
     headers: HeaderMap,
-    /// The deadline of the client.
+    /// The client's timeout, from the header `grpc-timeout`.
     left: Option<Duration>,
 }
 
@@ -97,7 +97,7 @@ pub(crate) async fn answer(app: App, connection: Arc<Connection>, request: Reque
             }
             None => Status::unimplemented(format!("there is no method {name}")).into_http(),
         },
-        // Health is for probes, which have no credentials. The reflection tells only what the public file says.
+        // Health and reflection need no credentials: probes have none, and reflection shows only the public `.proto` file.
         None if path.starts_with("/grpc.health.v1.Health/") => {
             others.health.oneshot(request).await.unwrap_or_else(|never| match never {})
         }
@@ -106,11 +106,11 @@ pub(crate) async fn answer(app: App, connection: Arc<Connection>, request: Reque
         }
         None => Status::unimplemented("this server has the service quorate.v1.Quorate").into_http(),
     };
-    // The exchange keeps the connection open until the answer has ended.
+    // The body holds `exchange`, so that the connection does not count as idle before the answer has ended.
     answered.map(|body| Body::new(body.map_frame(move |frame| (frame, &exchange).0))).into_response()
 }
 
-/// The headers that mean the same as in the HTTP interface.
+/// Selects the gRPC metadata that is passed on as headers to the HTTP handlers.
 fn forwarded(headers: &HeaderMap) -> HeaderMap {
     const SAME: [&str; 8] = [
         "authorization",
@@ -151,7 +151,7 @@ impl Unary {
         DynamicCodec(self.input.clone())
     }
 
-    /// Sends the request to its route.
+    /// Translates the gRPC message into a request to the method's HTTP route, and the answer back into a message.
     async fn ask(
         &self,
         caller: &Caller,
@@ -221,7 +221,7 @@ impl Caller {
         Ok((problem.map_err(|error| Status::internal(error.to_string()))?, body))
     }
 
-    /// Checks the access to a stream. Returns the call with its headers.
+    /// Checks that the caller has the role for a streaming method. Returns a `Call` with the caller's headers.
     async fn begin(&self, role: Role, path: &'static str) -> Result<Call, Status> {
         let (mut head, _) = self.request(Method::POST, path, Body::empty())?.into_parts();
         let allowed = access::authorize(&self.app, &self.connection.access, &mut head, path, role).await;
@@ -240,7 +240,7 @@ async fn propose_all(
     let call = caller.begin(Role::Proposer, "/v1/proposals").await?;
     let (intake, answers) = lines(&caller.app, &call).map_err(|failure| status(&failure.into_problem()))?;
     let (sender, received) = mpsc::channel(STREAM_LEN_MAX);
-    // Both end at the latest with the connection, which drops the receiver.
+    // Both tasks end at the latest when the connection closes, because that drops the receiver of the channel.
     let (failed, failure) = oneshot::channel();
     tokio::spawn(async move {
         if let Err(status) = take(caller, request.into_inner(), intake).await {
@@ -251,7 +251,7 @@ async fn propose_all(
     Ok(tonic::Response::new(ReceiverStream::new(received)))
 }
 
-/// Takes the lines. A message that cannot be read ends the stream with an error.
+/// Reads proposals from the gRPC stream and passes them to `intake`. An unreadable message ends the stream with an error.
 async fn take(caller: Caller, mut lines: Streaming<Line>, mut intake: Intake) -> Result<(), Status> {
     while let Some(line) = lines.message().await? {
         let mut held = caller.connection.hold();
@@ -346,7 +346,7 @@ async fn backup(caller: Caller) -> Result<tonic::Response<Stream<Part>>, Status>
     Ok(tonic::Response::new(ReceiverStream::new(received)))
 }
 
-/// The status of an error.
+/// Converts an error of the HTTP interface into a gRPC status.
 fn status(problem: &Problem) -> Status {
     let code = match problem.meaning().status {
         401 => Code::Unauthenticated,
@@ -372,7 +372,7 @@ fn status(problem: &Problem) -> Status {
     status
 }
 
-/// The fields of a message as in the HTTP interface.
+/// Converts a protobuf message into the JSON fields of the HTTP interface.
 fn to_json(message: &DynamicMessage) -> Result<Map<String, Value>, Status> {
     let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
     let value = message.serialize_with_options(serde_json::value::Serializer, &options);
@@ -386,7 +386,7 @@ fn read_objects(value: &mut Value, is_definition: bool) -> Result<(), Status> {
     match value {
         Value::Array(items) => items.iter_mut().try_for_each(|item| read_objects(item, false)),
         Value::Object(fields) => fields.iter_mut().try_for_each(|(name, value)| {
-            // A definition is a body, which is checked as a text.
+            // Only `context` and `data` are parsed as JSON. `definition` stays a string, because it becomes the request body.
             if !OBJECTS[..2].contains(&name.as_str()) || is_definition {
                 return read_objects(value, false);
             }
@@ -467,7 +467,7 @@ impl Decoder for DynamicCodec {
     }
 }
 
-/// The number of messages that wait for the client.
+/// The maximum number of messages that a stream buffers for the client.
 const STREAM_LEN_MAX: usize = 256;
 
 #[cfg(test)]
@@ -528,7 +528,7 @@ mod tests {
         Ok(Value::Object(to_json(answer.get_ref()).unwrap()))
     }
 
-    /// Each method has a route, and each route a method.
+    /// Each gRPC method has an HTTP route, and each route has a gRPC method, except the routes in `only_http`.
     #[test]
     fn both_interfaces_have_the_same_operations() {
         let service = POOL.get_service_by_name(SERVICE.trim_matches('/')).unwrap();
@@ -637,7 +637,7 @@ mod tests {
         server.shutdown().await;
     }
 
-    /// The stream of a client with the token `p0`.
+    /// Opens a `Watch` stream as a client with the token `p0`.
     async fn watch_as_p0(guarded: &Guarded) -> mpsc::Receiver<Result<DynamicMessage, Status>> {
         let app = App::new(guarded.server.node().clone(), &ServerConfig::default());
         let connection = Arc::new(Connection::new(Arc::clone(&app.budget), Access::ByCertificate(None)));

@@ -32,7 +32,7 @@ use crate::feed::{End, Reader};
 use crate::problem::{Failure, json};
 use crate::translate;
 
-/// `GET /v1/hooks`.
+/// `GET /v1/hooks`: lists all hooks with their delivery progress.
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let read = |registry: &Registry| {
@@ -57,19 +57,19 @@ pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     })
 }
 
-/// `PUT /v1/hooks/{name}`.
+/// `PUT /v1/hooks/{name}`: adds a hook or replaces its settings.
 pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
-    // This also makes the feed begin, which the next line needs.
+    // `App::place` also starts the feed if necessary; `feed_word` below needs a started feed.
     let place = app.place(from).await?;
     let place = from.map(|_| place);
     let cluster = app.feed_word().await;
     change(&app, &call, HookChange::Set { url, filter, is_paused: paused, cluster, place }).await
 }
 
-/// `DELETE /v1/hooks/{name}`.
+/// `DELETE /v1/hooks/{name}`: removes a hook.
 pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     call.no_body()?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
@@ -117,7 +117,7 @@ fn check_url(url: &str) -> Result<Uri, String> {
 
 const URL_HINT: &str = "write it as in https://example.com/events";
 
-/// The parts that all deliveries share.
+/// The HTTP client and the signing key that the deliveries to all hooks share.
 #[derive(Clone)]
 struct Courier {
     app: App,
@@ -125,7 +125,7 @@ struct Courier {
     secret: Option<hmac::Key>,
 }
 
-/// Delivers events as long as the node runs. Without the leadership it does nothing.
+/// The background task that delivers events to hooks. It delivers only while this node is the leader.
 pub(crate) async fn run(app: App) {
     let (roots, secret) = (app.hooks.roots.clone(), app.hooks.secret.as_deref());
     let tls = ClientTls::public(&roots).unwrap_or_else(|error| {
@@ -136,7 +136,7 @@ pub(crate) async fn run(app: App) {
     let client = Client::builder(TokioExecutor::new()).build(connector.build());
     let secret = secret.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
     let courier = Courier { app: app.clone(), client, secret };
-    // Dropping the set ends its tasks.
+    // Dropping the `JoinSet` aborts its tasks.
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<String, (u64, CancellationToken)>::new());
     loop {
         let hooks = app.node.read_stale(Registry::hooks).await.map(|found| found.value).unwrap_or_default();
@@ -167,7 +167,7 @@ impl Courier {
     async fn deliver(self, name: String, hook: Hook, ends: CancellationToken) {
         let mut reader = Reader::new(&self.app, hook.filter.clone(), hook.place);
         let (mut reported, mut due) = (hook.place, Instant::now() + REPORT_INTERVAL);
-        // The place of the last event that the receiver has taken.
+        // The position of the last event that the receiver has accepted.
         let mut delivered = hook.place;
         loop {
             tokio::select! {
@@ -198,7 +198,7 @@ impl Courier {
         }
     }
 
-    /// Sends one event until the receiver takes it. Those up to `before` were delivered.
+    /// Sends one event, and retries until the receiver accepts it. `before`: the position up to which events were already delivered.
     async fn insist(&self, name: &str, hook: &Hook, event: &FeedEvent, before: Place) {
         let Ok(body) = self.app.event(event).map(|event| serde_json::to_string(&event)) else { return };
         let (body, started) = (Bytes::from(body.unwrap_or_default()), Instant::now());
@@ -218,7 +218,7 @@ impl Courier {
         }
     }
 
-    /// Sends one event once.
+    /// Makes one attempt to send an event to the hook's URL.
     async fn send(&self, hook: &Hook, event: &FeedEvent, body: Bytes) -> Result<(), String> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let mut request = Request::post(&hook.url)
@@ -244,7 +244,7 @@ impl Courier {
         });
         let change = HookChange::Report { generation: hook.generation, place, error };
         let headers = WriteHeaders { request_id: None, age: Duration::ZERO, actor: None, trace: None };
-        // A lost report is made up for by the next one.
+        // Errors are ignored: the next progress report replaces a lost report.
         let _ = self.app.propose(headers, Command::Hook { name: name.to_owned(), change }, false, None).await;
     }
 }
@@ -278,7 +278,7 @@ const BREAKER: BreakerPolicy = BreakerPolicy {
 };
 /// The interval in which the leader looks for changed hooks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// The interval between two reports of the progress.
+/// The interval at which the leader records a hook's delivery progress in the replicated state.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for the answer of a receiver.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);

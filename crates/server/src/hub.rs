@@ -10,19 +10,19 @@ use quorate_machine::{FeedEvent, FeedPage, Registry};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// Gives new events to the readers of this node.
+/// Distributes new events of the feed to the readers on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Hub {
     readers: Mutex<Readers>,
-    /// There is a new reader.
+    /// Wakes the hub's task when a new reader subscribes.
     joined: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Readers {
-    /// Whether the task runs. It ends when there is no reader.
+    /// Whether the hub's task is running. The task ends when there are no readers.
     is_running: bool,
-    /// All events up to this place were given to the readers.
+    /// All events up to this position were given to the readers.
     through: Place,
     /// Readers of one instance, by machine and id.
     of_instances: HashMap<(String, String), Vec<Subscription>>,
@@ -32,25 +32,25 @@ struct Readers {
 #[derive(Debug)]
 struct Subscription {
     filter: EventFilter,
-    /// Whether the reader knows from which place on it gets events.
+    /// Whether `News::Joined` was sent to the reader.
     is_told: bool,
     news: mpsc::Sender<News>,
 }
 
 #[derive(Debug)]
 pub(crate) enum News {
-    /// The reader gets all events from now on.
+    /// The subscription is active: the reader gets all matching events from now on.
     Joined,
     Event(FeedEvent),
 }
 
 impl Hub {
     fn readers(&self) -> MutexGuard<'_, Readers> {
-        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
+        // A poisoned lock is safe to use: every update is a single step, so a panic cannot leave the data inconsistent.
         self.readers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All events up to this place were given to the readers.
+    /// All events up to this position were given to the readers.
     pub(crate) fn through(&self) -> Place {
         self.readers().through
     }
@@ -79,7 +79,7 @@ impl Hub {
 }
 
 impl Readers {
-    /// Gives each event of a page to the readers whose filter it fits. False if there is no reader any more.
+    /// Sends each event of a page to the readers whose filter matches it. Returns false if no reader is left.
     fn give(&mut self, page: &FeedPage) -> bool {
         let tell = |subscription: &mut Subscription| {
             subscription.is_told = subscription.is_told || subscription.news.try_send(News::Joined).is_ok();
@@ -87,7 +87,7 @@ impl Readers {
         self.of_instances.values_mut().flatten().filter(|one| !one.is_told).for_each(tell);
         self.others.iter_mut().filter(|one| !one.is_told).for_each(tell);
         for event in &page.events {
-            // A reader whose queue is full is dropped here. It then reads from the state.
+            // A reader whose queue is full is unsubscribed. It then catches up by reading from the state machine.
             let keep = |one: &mut Subscription| {
                 !event.fits(&one.filter) || one.news.try_send(News::Event(event.clone())).is_ok()
             };
@@ -103,7 +103,7 @@ impl Readers {
         !self.of_instances.is_empty() || !self.others.is_empty()
     }
 
-    /// Removes readers that have gone.
+    /// Removes readers that have closed their channel.
     fn clean(&mut self) {
         let is_there = |one: &mut Subscription| !one.news.is_closed();
         self.of_instances.retain(|_, readers| {
@@ -114,7 +114,7 @@ impl Readers {
     }
 }
 
-/// The task of the hub.
+/// The hub's task: reads new events from the feed and distributes them until no reader is left.
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     let everything = Arc::new(EventFilter::default());
     let (mut after, mut cleaned) = (None, Instant::now());
@@ -123,7 +123,7 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
         let (filter, from) = (Arc::clone(&everything), after);
         let read = move |registry: &Registry| {
             let from = from.or(registry.feed_end())?;
-            // If the events since the last time are gone, the readers must find that out themselves.
+            // If unread events were evicted, skip to the end. The readers are unsubscribed below, and detect the gap on their next read.
             let page = registry.feed_after(from, &filter, PAGE_LEN);
             let end = registry.feed_end()?;
             Some((from, page.unwrap_or(FeedPage { events: Vec::new(), through: end })))
@@ -162,11 +162,11 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     }
 }
 
-/// The number of events that the hub keeps for a reader.
+/// The maximum number of events that the hub queues for one reader.
 const NEWS_LEN_MAX: usize = 256;
 /// The maximum number of events that one read returns.
 pub(crate) const PAGE_LEN: usize = 1_000;
-/// The time in which the hub gathers events.
+/// The pause between two reads of the feed, so that events are read in batches.
 pub(crate) const GATHER_TIME: Duration = Duration::from_millis(2);
-/// The interval in which the hub looks for readers that have gone.
+/// The interval at which the hub removes disconnected readers.
 pub(crate) const CLEAN_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use crate::call::{Call, write_cursor};
 use crate::problem::{Failure, json};
 use crate::{signed, translate};
 
-/// `POST /v1/machines/{machine}/instances`.
+/// `POST /v1/machines/{machine}/instances`: creates an instance.
 pub(crate) async fn create(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let headers = call.write_headers()?;
@@ -37,7 +37,7 @@ pub(crate) async fn create(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(creation.meaning().status, &creation))
 }
 
-/// `GET /v1/machines/{machine}/instances`.
+/// `GET /v1/machines/{machine}/instances`: returns one page of the instances.
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     if call.text("label").is_some() {
         return Err(Failure::not_supported("`label`: instances by label"));
@@ -64,21 +64,21 @@ pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     })
 }
 
-/// `GET /v1/machines/{machine}/count`.
+/// `GET /v1/machines/{machine}/count`: returns the number of instances in each state.
 pub(crate) async fn count(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let machine = call.path("machine");
     app.read(&call, move |registry| registry.count(&machine)).await?.answer(Ok)
 }
 
-/// `GET /v1/machines/{machine}/instances/{id}`.
+/// `GET /v1/machines/{machine}/instances/{id}`: returns one instance.
 pub(crate) async fn get(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let (machine, id) = (call.path("machine"), call.path("id"));
     app.read(&call, move |registry| registry.instance(&machine, &id)).await?.answer(Ok)
 }
 
-/// `GET /v1/machines/{machine}/instances/{id}/history`.
+/// `GET /v1/machines/{machine}/instances/{id}/history`: returns one page of an instance's history.
 pub(crate) async fn history(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["from", "limit", "consistency", "timeout"])?;
     let (machine, id) = (call.path("machine"), call.path("id"));

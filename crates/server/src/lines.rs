@@ -1,8 +1,8 @@
-//! Many proposals on one request: `POST /v1/proposals`, and the stream of the gRPC interface. Each line has an answer of its own, in the order of the lines.
+//! Batch requests: `POST /v1/proposals` and its gRPC stream. A *line* is one proposal or creation. The lines are answered in order.
 //!
-//! Lines go to the node as they arrive, so all of them share its writes. A line whose instance has another open line waits for its answer: lines of one
-//! instance are decided in their order, also if the leader changes in between. If the cluster could not decide a line, the lines that wait
-//! for it are refused: otherwise they would overtake its retry.
+//! Lines go to the node as they arrive, so that they share disk writes. Each instance has a queue (a *lane*), in which a line waits for the answer to
+//! the previous line. So the lines of one instance are applied in order, even if the leader changes. If a line gets no outcome, the lines that wait
+//! behind it are refused: otherwise they would overtake its retry.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -24,55 +24,55 @@ use crate::connection::Held;
 use crate::problem::Failure;
 use crate::{access, transactions, translate};
 
-/// Takes the lines of a request.
+/// The input side of a batch request: validates each line (one proposal or creation) and sends it to the node.
 pub(crate) struct Intake {
     lanes: Arc<Lanes>,
     caller: Option<Arc<Caller>>,
-    /// The headers of the request, which hold for all lines.
+    /// The headers of the batch request, which apply to all its lines.
     headers: WriteHeaders,
     knows_roles: bool,
-    /// Gives each instance its lane.
+    /// Hashes the machine name and the instance id to the key of the instance's queue (`Lane`).
     hasher: RandomState,
     slots: mpsc::Sender<Slot>,
-    /// When the caller was last found to have its roles.
+    /// The time at which the caller's token and roles were last checked.
     checked: Instant,
 }
 
-/// Gives the answers, in the order of the lines.
+/// The output side of a batch request: returns the answers in the order of the request lines.
 pub(crate) struct Answers {
     lanes: Arc<Lanes>,
     slots: mpsc::Receiver<Slot>,
-    /// The oldest line without an answer: its lane, its proposal and its memory.
+    /// The oldest request line without an answer: the key of its `Lane`, its pending proposal and its memory reservation.
     current: Option<(u64, Sent, Held)>,
 }
 
-/// A line that waits for its turn to be answered.
+/// A line of a batch request in the queue that keeps the answers in order.
 enum Slot {
-    /// The server has refused the line.
+    /// The server has refused the line without proposing it, so its answer is ready.
     Answered(Box<BatchAnswer>),
-    /// The line is in this lane, and holds this memory.
+    /// The line has no answer yet. Holds the key of its instance's queue (`Lane`) and its memory reservation.
     Open(u64, Held),
 }
 
-/// The lines without an answer, by a hash of their instance. If two instances have the same hash, their lines only wait longer.
+/// The unanswered lines of a batch, in one queue for each instance. The key is a hash; a collision makes two instances share a queue.
 struct Lanes {
     app: App,
     timeout: Option<Duration>,
     open: Mutex<HashMap<u64, Lane>>,
 }
 
-/// The open lines of one instance. Only the first line was sent to the node.
+/// The queue of unanswered batch lines for one instance. Only the first line was sent to the node.
 struct Lane {
-    /// `None` while [`Answers`] waits for this line, and if the line before it was not decided.
+    /// The pending proposal of the first line. `None` if [`Answers`] has taken it, or if it was not sent because the previous line got no outcome.
     first: Option<Sent>,
     later: VecDeque<CheckedLine>,
 }
 
-/// A valid line, and the time of its arrival.
+/// A validated line of a batch request: its command, its headers and the time of its arrival.
 type CheckedLine = (Command, WriteHeaders, Instant);
 type Sent = Result<Pending<Reply>, ProposeError>;
 
-/// Begins to take the lines of a request.
+/// Creates the input side and the output side of a batch request.
 pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure> {
     let (slots, taken) = mpsc::channel(LINES_OPEN_MAX);
     let lanes = Arc::new(Lanes { app: app.clone(), timeout: call.timeout()?, open: Mutex::default() });
@@ -96,13 +96,13 @@ pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure
 }
 
 impl Intake {
-    /// Takes lines with their memory. Waits while too many lines have no answer yet. False if the client has gone.
+    /// Submits lines of a batch. Waits while too many lines are unanswered. Returns false if the client has disconnected or its token is invalid.
     pub(crate) async fn take(
         &mut self,
         lines: impl IntoIterator<Item = (Result<BatchLine, Failure>, Held)>,
     ) -> bool {
         let arrived = Instant::now();
-        // All lines are checked before the first is sent, so that they reach the node together and share a write.
+        // All lines are checked before the first is sent, so that they reach the node together and share a disk write.
         let check = |(line, held): (Result<BatchLine, Failure>, Held)| {
             let lane = |line: &BatchLine| self.hasher.hash_one((&line.machine, &line.id));
             (line.as_ref().map_or(0, lane), line.and_then(|line| self.command(line)), held)
@@ -111,7 +111,7 @@ impl Intake {
         for (lane, command, held) in checked {
             let Ok(place) = self.slots.reserve().await else { return false };
             let refused = |answer| Slot::Answered(Box::new(answer));
-            // The client decides how long a line waits for its place, so the token is checked after the wait.
+            // A client can prolong the wait for a free slot by not reading answers, so the token is checked after the wait.
             if self.checked.elapsed() > CHECK_INTERVAL {
                 self.checked = Instant::now();
                 if !access::is_valid(&self.lanes.app, self.caller.as_deref()).await {
@@ -133,7 +133,7 @@ impl Intake {
         true
     }
 
-    /// The command of a line with its request id. The inner error is a rejection.
+    /// Converts a batch line into a command and its headers, including the request id. The inner error is a rejection.
     fn command(&self, line: BatchLine) -> Result<Result<(Command, WriteHeaders), Rejection>, Failure> {
         let id = match (&line.key, &line.request) {
             (None, None) => None,
@@ -159,7 +159,7 @@ impl Intake {
 }
 
 impl Lanes {
-    /// Sends a line to the node, unless its lane has an open line.
+    /// Sends a line to the node, or queues it if an earlier line for the same instance has no answer yet.
     fn add(&self, lane: u64, line: CheckedLine) {
         match self.open().entry(lane) {
             Entry::Occupied(lane) => lane.into_mut().later.push_back(line),
@@ -170,7 +170,7 @@ impl Lanes {
         }
     }
 
-    /// The first line of a lane has its answer. Sends the next line, if the first one was decided.
+    /// Removes the answered first line from an instance's queue. Sends the next line only if the first line got an outcome (`is_decided`).
     fn advance(&self, lane: u64, is_decided: bool) {
         let mut open = self.open();
         let Entry::Occupied(mut lane) = open.entry(lane) else { unreachable!("each open line has a lane") };
@@ -181,19 +181,19 @@ impl Lanes {
     }
 
     fn send(&self, (command, mut headers, arrived): CheckedLine) -> Sent {
-        // The cluster may have forgotten the key of the line while the line waited here.
+        // Add the time in the queue to the request's age, because the cluster may have forgotten the idempotency key meanwhile.
         headers.age = headers.age.saturating_add(arrived.elapsed());
         self.app.begin(headers, command, false, self.timeout)
     }
 
     fn open(&self) -> MutexGuard<'_, HashMap<u64, Lane>> {
-        // Every change is one step, so a panic elsewhere cannot leave an inconsistent state.
+        // A poisoned lock is safe to use: every update is a single step, so a panic cannot leave the data inconsistent.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Answers {
-    /// The next answer; `None` after the last one. If this is cancelled, no answer is lost.
+    /// The next answer; `None` after the last one. Cancel-safe: no answer is lost if the future is dropped.
     pub(crate) async fn next(&mut self) -> Option<BatchAnswer> {
         let (lane, sent, _) = match &mut self.current {
             Some(current) => current,
@@ -254,5 +254,5 @@ fn answer(app: &App, proposed: Result<Proposed<Reply>, ProposeError>) -> BatchAn
 
 /// The interval in which the roles of the caller are looked up again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of lines of one request without an answer.
+/// The maximum number of unanswered lines in one batch request.
 const LINES_OPEN_MAX: usize = 4_096;

@@ -18,10 +18,10 @@ use crate::config::LogFormat;
 use crate::problem::{Failure, json};
 use crate::settings::log_filter;
 
-/// The filter of the log. A process has one log, also if it runs several nodes.
+/// The filter of the log. A process has one log, even if it runs several nodes.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-/// Starts the log of the program on stderr. Without this call a program has no log, or its own one. A second call has no effect.
+/// Starts logging to stderr. A program with its own `tracing` subscriber need not call this. A second call has no effect.
 pub fn start_log(level: &str, format: LogFormat) {
     let filter = level.parse().unwrap_or_else(|_| Targets::new().with_default(Level::INFO));
     let (filter, handle) = reload::Layer::new(filter);
@@ -37,7 +37,7 @@ pub fn start_log(level: &str, format: LogFormat) {
     }
 }
 
-/// `PUT /v1/log-level`: changes the level until the program stops. The answer has the level before, so that the operator can go back to it.
+/// `PUT /v1/log-level`: changes the log level until the program stops. The answer has the previous level, so that the operator can restore it.
 pub(crate) async fn set_level(call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let LogLevel { level } = call.json()?;
@@ -50,9 +50,9 @@ pub(crate) async fn set_level(call: Call) -> Result<Response, Failure> {
             ("this program has a log of its own", "change the level where the program sets it");
         return Err(Failure::new(ProblemCode::Refused, what, hint));
     };
-    // Before the change, because the new level can hide this line and all later ones.
+    // Write the audit line before the change, because the new level may hide it.
     tracing::error!(target: "audit", level, before, "the level of the log changes");
-    // This fails only if the log has ended.
+    // The reload fails only if the `tracing` subscriber no longer exists.
     let _ = handle.reload(filter);
     Ok(json(200, &LogLevelSet { level, before }))
 }

@@ -1,4 +1,4 @@
-//! The messages of the streams of the gRPC interface, for speed. A test compares them with `quorate.proto`.
+//! Static types for the messages of the gRPC streams, which are faster than dynamic messages. A test compares them with `quorate.proto`.
 
 use bytes::Bytes;
 use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
@@ -11,7 +11,7 @@ use crate::proto::plain;
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Empty {}
 
-/// The messages of the fast stream. A test compares them with the `.proto` file.
+/// One proposal or creation in the gRPC stream `ProposeAll`. A test compares this type with the `.proto` file.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Line {
     #[prost(string, tag = "1")]

@@ -10,14 +10,14 @@ use crate::call::{Call, write_cursor};
 use crate::problem::{Failure, json};
 use crate::translate;
 
-/// `GET`: where the instances would go.
+/// `GET`: a dry run that shows the state to which the instances of older versions would migrate.
 pub(crate) async fn plan(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let machine = call.path("machine");
     app.read_with_time(&call, move |registry, now_ms| registry.migration(&machine, now_ms)).await?.answer(Ok)
 }
 
-/// `POST`: moves a limited number of instances.
+/// `POST`: migrates a limited number of instances to the newest version.
 pub(crate) async fn migrate(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["cursor", "timeout"])?;
     call.no_body()?;

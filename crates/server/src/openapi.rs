@@ -13,7 +13,7 @@ use crate::problem::Failure;
 use crate::proto::{OBJECTS, POOL, SERVICE, Unary};
 use crate::routes::{self, Route};
 
-/// Handles a request.
+/// Handles `GET /openapi.json`.
 pub(crate) async fn get(call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     static PAGE: LazyLock<String> = LazyLock::new(|| page().to_string());
@@ -48,7 +48,7 @@ fn page() -> Value {
     })
 }
 
-/// One route. Those without a method in the gRPC interface have answers of other kinds.
+/// The OpenAPI operation of one route. The schemas come from the route's gRPC method; without such a method the answer has no schema.
 fn operation(route: &Route) -> Value {
     let service =
         POOL.get_service_by_name(SERVICE.trim_matches('/')).expect("the descriptor has the service");
@@ -80,7 +80,7 @@ fn operation(route: &Route) -> Value {
             let in_query = unary.input.fields().filter(|field| query.contains(&field.name()));
             parameters.extend(in_query.map(|field| parameter("query", field.name(), schema(&field))));
             let elsewhere = [in_path, query].concat();
-            // Definitions may be in TOML too, and the lines of a batch are one object each.
+            // Streams and backups have their own media types, and a definition may be JSON or TOML.
             let media_types: &[&str] = match (id.as_str(), body) {
                 ("ProposeAll", _) => &["application/x-ndjson"],
                 ("Watch", _) => &["text/event-stream"],
@@ -117,7 +117,7 @@ fn operation(route: &Route) -> Value {
     operation
 }
 
-/// `InstanceList.Row` becomes `InstanceListRow`.
+/// The schema name of a protobuf message: `InstanceList.Row` becomes `InstanceListRow`.
 fn name(message: &MessageDescriptor) -> String {
     message.full_name().trim_start_matches("quorate.v1.").replace('.', "")
 }

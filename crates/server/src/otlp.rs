@@ -22,7 +22,7 @@ use crate::app::App;
 use crate::config::ServerConfig;
 use crate::traces::{RequestSpan, TraceContext, random_id};
 
-/// The export of one node.
+/// The task that sends the spans of one node to the collector.
 pub(crate) struct Export {
     node: u64,
     /// The address of the collector: `http://HOST:PORT`.
@@ -147,8 +147,8 @@ fn request_span(span: &RequestSpan) -> Value {
     })
 }
 
-/// The spans of a proposal on its leader: one for the whole, and in it the write to the log, the acknowledgement of each other node, and the call of
-/// the state machine.
+/// The spans of a proposal on the leader: one parent span, with child spans for the log write, the acknowledgement of each other node, and the call
+/// of the state machine.
 fn leader_spans(traced: &ProposalTrace) -> Vec<Value> {
     let ProposalTrace { traceparent, baggage: bag, received, steps } = traced;
     let context = TraceContext::parse(traceparent).filter(|context| context.is_sampled);
@@ -189,7 +189,7 @@ fn leader_spans(traced: &ProposalTrace) -> Vec<Value> {
     spans
 }
 
-/// The members of a baggage as attributes, without their properties.
+/// Converts the entries of a W3C `baggage` header into span attributes. Properties (after `;`) are dropped.
 fn baggage(baggage: Option<&str>) -> impl Iterator<Item = Value> {
     baggage.unwrap_or_default().split(',').filter_map(|member| {
         let (key, value) = member.split(';').next()?.split_once('=')?;
@@ -210,8 +210,8 @@ fn nanos(time: SystemTime) -> String {
 /// The kinds of spans in OTLP.
 const KIND_INTERNAL: u8 = 1;
 const KIND_SERVER: u8 = 2;
-/// A batch is sent when it has this many spans, or after this time.
+/// A batch is sent when it has this many spans, or after `BATCH_TIME`.
 const BATCH_LEN_MAX: usize = 512;
 const BATCH_TIME: Duration = Duration::from_millis(500);
-/// The time limit for the collector.
+/// The timeout for sending one batch of spans to the collector.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);

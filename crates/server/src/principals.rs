@@ -14,7 +14,7 @@ use crate::call::Call;
 use crate::problem::{Failure, json};
 use crate::translate;
 
-/// `GET /v1/principals`. Tokens are not known, and their hashes are not shown.
+/// `GET /v1/principals`: lists the principals. The answer contains neither tokens nor their hashes.
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
     let table = app.read(&call, |registry| Ok(registry.principals())).await?;
@@ -29,7 +29,7 @@ pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     })
 }
 
-/// `PUT /v1/principals/{name}`.
+/// `PUT /v1/principals/{name}`: adds a principal.
 pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
     let AddPrincipal { roles, token_sha256 } = call.json()?;
     if call.caller.is_none() {
@@ -54,13 +54,13 @@ pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
     submit(&app, &call, name, change, operates).await
 }
 
-/// `DELETE /v1/principals/{name}`.
+/// `DELETE /v1/principals/{name}`: removes a principal.
 pub(crate) async fn revoke(app: App, call: Call) -> Result<Response, Failure> {
     let name = call.path("name");
     submit(&app, &call, name.clone(), AccessChange::Revoke { name }, false).await
 }
 
-/// `PUT /v1/principals/{name}/key`.
+/// `PUT /v1/principals/{name}/key`: sets the principal's public key for signed proposals.
 pub(crate) async fn add_key(app: App, call: Call) -> Result<Response, Failure> {
     let AddKey { public_key } = call.json()?;
     let bytes = from_hex(&public_key).ok_or_else(|| {
@@ -70,18 +70,18 @@ pub(crate) async fn add_key(app: App, call: Call) -> Result<Response, Failure> {
     change_key(&app, &call, key).await
 }
 
-/// `DELETE /v1/principals/{name}/key`.
+/// `DELETE /v1/principals/{name}/key`: removes the principal's public key.
 pub(crate) async fn revoke_key(app: App, call: Call) -> Result<Response, Failure> {
     change_key(&app, &call, None).await
 }
 
-/// The principal keeps its roles, so the last operator stays an operator.
+/// Sets or removes the public key of a principal. Roles do not change, so this cannot remove the last operator.
 async fn change_key(app: &App, call: &Call, key: Option<PublicKey>) -> Result<Response, Failure> {
     let name = call.path("name");
     submit(app, call, name.clone(), AccessChange::Key { name, key }, true).await
 }
 
-/// How the caller can become the first operator.
+/// The hint that tells the caller how to become the first operator.
 fn first_operator(call: &Call) -> String {
     let own = call.caller.as_ref().filter(|caller| !caller.is_node());
     let name = own.map_or("NAME", |caller| &caller.name);
@@ -104,11 +104,11 @@ async fn submit(
     translate::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
     let table = app.node.read(Registry::principals).await.map_err(|error| Failure::read(&error))?;
     app.needs_level("principals need", PRINCIPALS_LEVEL).await?;
-    // Two changes at the same time could still remove the last operator. Then access.operators helps.
+    // Two concurrent changes could still remove the last operator. The setting `access.operators` then restores access.
     if app.access.operators.is_empty() && !operates && !table.has_operator(&name) {
         return Err(refused("after this change the cluster would have no operator", first_operator(call)));
     }
-    // With the first operator all others lose their rights.
+    // Once the first operator is added, other client certificates are no longer operators by default. Do not lock the caller out.
     let is_first = operates && app.access.operators.is_empty() && !table.has_operator("");
     if is_first && call.caller.as_ref().is_some_and(|caller| !caller.is_node() && caller.name != name) {
         return Err(refused("after this change you would have no rights", first_operator(call)));
@@ -154,7 +154,7 @@ fn read_hash(text: &str) -> Result<Hash, Failure> {
     let bytes = digits.0.iter().map(byte).collect::<Option<Vec<u8>>>();
     let hash = bytes.filter(|_| text.bytes().all(|digit| digit.is_ascii_hexdigit()) && digits.1.is_empty());
     hash.and_then(|bytes| bytes.try_into().ok()).map(Hash).ok_or_else(|| {
-        // The value is not repeated: it may be the token itself.
+        // The error message omits the value, because the caller may have sent the secret token instead of its hash.
         Failure::malformed(
             "`token_sha256` is not a SHA-256",
             "send 64 hex digits, as `sha256sum` prints them",

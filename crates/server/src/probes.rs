@@ -80,7 +80,7 @@ fn report(verbose: bool, excluded: &[String], mut checks: Vec<HealthCheck>) -> R
     Err(failure)
 }
 
-/// The loop of the node runs. It publishes its status several times a second, also without other nodes.
+/// Checks that the node's event loop runs. The loop publishes its status several times a second, even without other nodes.
 async fn check_loop(app: &App) -> HealthCheck {
     let mut looks = 0;
     let next = app.node.wait(move |_| {
@@ -94,7 +94,7 @@ async fn check_loop(app: &App) -> HealthCheck {
     }
 }
 
-/// A removed node never serves requests again.
+/// Checks that the node was not removed from the cluster. A removed node never serves requests again.
 fn check_member(app: &App) -> HealthCheck {
     match problem(app, &[FindingCode::Removed]) {
         Some(detail) => check("member", false, detail),
@@ -109,7 +109,7 @@ fn check_leader(app: &App) -> HealthCheck {
     }
 }
 
-/// A linearizable read succeeds in time: a quorum confirms the leader, and this node has applied the entries up to the read index.
+/// Checks that a linearizable read succeeds in time: a quorum confirms the leader, and this node has applied the entries up to the read index.
 async fn check_applied(app: &App) -> HealthCheck {
     let served = tokio::time::timeout(PATIENCE, app.node.read(|_| ())).await;
     let status = app.node.status();
@@ -121,7 +121,7 @@ async fn check_applied(app: &App) -> HealthCheck {
     }
 }
 
-/// The disk is fast enough for the log. After a failed write the node stops, and the check `loop` fails.
+/// Checks that the disk is not full and keeps up with the log. After a failed write the node stops, and the check `loop` fails.
 fn check_disk(app: &App) -> HealthCheck {
     if let Some(detail) = problem(app, &[FindingCode::DiskFull]) {
         return check("disk", false, detail);
@@ -135,7 +135,7 @@ fn check_disk(app: &App) -> HealthCheck {
     check("disk", waiting <= UNPERSISTED_LEN_MAX, detail)
 }
 
-/// All damage on the disk is repaired. Until then the state of this node may be old or missing.
+/// Checks that all damage on the disk is repaired. Until then the state of this node may be old or missing.
 fn check_damage(app: &App) -> HealthCheck {
     match problem(app, &[FindingCode::Damaged, FindingCode::OlderCopy]) {
         Some(detail) => check("damage", false, detail),
@@ -143,7 +143,7 @@ fn check_damage(app: &App) -> HealthCheck {
     }
 }
 
-/// The first problem of these kinds that this node has.
+/// The description of this node's first problem whose code is in `codes`.
 fn problem(app: &App, codes: &[FindingCode]) -> Option<String> {
     let status = app.node.status();
     let commit = status.commit_index;

@@ -1,4 +1,4 @@
-//! Translates errors into problems. A problem never shows internals of the server.
+//! Translates errors into HTTP error answers (problems, RFC 9457). A problem never shows internals of the server.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -17,7 +17,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// A problem of a request that was not applied.
+    /// An error answer for a request that was not applied.
     pub(crate) fn new(code: ProblemCode, detail: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure { problem: Box::new(Problem::new(code, detail, hint)), allow: None }
     }
@@ -45,7 +45,7 @@ impl Failure {
         failure
     }
 
-    /// A feature of a later version.
+    /// The error for a feature that this version does not support.
     pub(crate) fn not_supported(feature: &str) -> Failure {
         Failure::new(
             ProblemCode::NotSupported,
@@ -54,7 +54,7 @@ impl Failure {
         )
     }
 
-    /// A proposal without a reply of the state machine.
+    /// The error answer for a proposal that got no reply from the state machine.
     pub(crate) fn propose(error: &ProposeError) -> Failure {
         let (code, hint) = match error {
             ProposeError::NoLeader { .. } => {
@@ -90,7 +90,7 @@ impl Failure {
         failure
     }
 
-    /// A failed read.
+    /// The error answer for a failed read.
     pub(crate) fn read(error: &ReadError) -> Failure {
         let (code, hint) = match error {
             ReadError::NoLeader { .. } | ReadError::TimedOut => {
@@ -175,12 +175,12 @@ impl Failure {
         self
     }
 
-    /// The problem, to add details.
+    /// Mutable access to the error body, to add details.
     pub(crate) fn problem_mut(&mut self) -> &mut Problem {
         &mut self.problem
     }
 
-    /// The problem, for an answer that has a status of its own.
+    /// Returns only the error body, for use inside a stream or a gRPC status.
     pub(crate) fn into_problem(self) -> Problem {
         *self.problem
     }
@@ -218,7 +218,7 @@ fn answer<T: Serialize>(status: u16, media_type: &'static str, body: &T) -> Resp
     let (status, bytes) = match serde_json::to_string(body) {
         Ok(json) => {
             let mut json = plain_json(json);
-            // After `curl` the prompt of the shell starts on a new line.
+            // End with a line break, so that the shell prompt after `curl` starts on a new line.
             json.push('\n');
             (StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), json.into_bytes())
         }
@@ -241,7 +241,7 @@ fn fate(fate: Fate) -> problem::Fate {
     }
 }
 
-/// The hint for a refused change.
+/// The advice for the caller after a refused membership change or leadership transfer.
 fn refusal_hint(refusal: &ClusterRefusal) -> &'static str {
     match refusal {
         ClusterRefusal::NotLeader { .. }
@@ -294,7 +294,7 @@ mod tests {
         format!("| `{}`{sent} | `{fate}` | {} `{code}` | {exit} |", name.trim(), meaning.status)
     }
 
-    /// All errors. The match makes the compiler complain about a new error until it is in this list and in the table of the documentation.
+    /// All variants of `ProposeError`. A new variant breaks the match, as a reminder to add it to this list and to the documentation.
     fn propose_errors() -> Vec<ProposeError> {
         let error = ProposeError::Overloaded;
         match error {

@@ -11,15 +11,15 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tower::util::BoxCloneSyncService;
 
-/// The compiled `.proto` file; a test makes it.
+/// The compiled `.proto` file; a test generates it.
 const DESCRIPTOR: &[u8] = include_bytes!("../proto/quorate.bin");
-/// How the paths of this service begin.
+/// The path prefix of all methods of the Quorate gRPC service.
 pub(crate) const SERVICE: &str = "/quorate.v1.Quorate/";
 
 pub(crate) static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR).expect("a test compares it with the source"));
 
-/// Fields that are objects in JSON and texts in messages.
+/// Fields that are objects in the JSON interface, but strings in the protobuf messages.
 pub(crate) const OBJECTS: [&str; 3] = ["context", "data", "definition"];
 
 /// A method with one request and one answer.
@@ -40,7 +40,7 @@ impl Unary {
     }
 }
 
-/// A value without quotes.
+/// A JSON value as text: a string without its quotes, and the empty text for null.
 pub(crate) fn plain(value: Option<Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
@@ -49,10 +49,10 @@ pub(crate) fn plain(value: Option<Value>) -> String {
     }
 }
 
-/// A service of a library.
+/// A boxed standard gRPC service: health or reflection.
 type Other = BoxCloneSyncService<Request, axum::http::Response<tonic::body::Body>, Infallible>;
 
-/// The services that every gRPC server has.
+/// The standard gRPC services: health and reflection.
 #[derive(Clone)]
 pub(crate) struct Others {
     pub(crate) health: Other,
@@ -60,7 +60,7 @@ pub(crate) struct Others {
 }
 
 impl Others {
-    /// Starts a task that tells the health of the node.
+    /// Creates the services, and starts a task that keeps the gRPC health status up to date.
     pub(crate) fn start(node: Node<Registry>, stopping: CancellationToken) -> Others {
         let (reporter, health) = tonic_health::server::health_reporter();
         tokio::spawn(stopping.run_until_cancelled_owned(async move {

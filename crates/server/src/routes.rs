@@ -18,7 +18,7 @@ use crate::{
     proposals, steering, take, transactions, ui, watch,
 };
 
-/// One route.
+/// One HTTP route: method, path pattern, description, required role and handler.
 pub(crate) struct Route {
     pub(crate) method: &'static str,
     pub(crate) path: &'static str,
@@ -30,9 +30,9 @@ pub(crate) struct Route {
 
 /// The function that answers the requests of a route.
 pub(crate) enum Handler {
-    /// It runs when the whole body has arrived.
+    /// The handler runs when the whole request body has arrived.
     Whole(fn(App, Call) -> Answering),
-    /// It reads the body itself.
+    /// The handler reads the request body itself, as a stream.
     Streaming(fn(App, Call, Body) -> Answering),
 }
 
@@ -361,12 +361,12 @@ pub(crate) fn find(method: &Method, path: &str) -> Option<&'static Route> {
     ROUTES.iter().find(|route| route.method == method && matches(route.path, path))
 }
 
-/// The pattern that a path matches with any method, for metrics and traces.
+/// The route pattern that matches a path, regardless of the method. It labels metrics and traces.
 pub(crate) fn pattern(path: &str) -> &'static str {
     ROUTES.iter().find(|route| matches(route.path, path)).map_or("unmatched", |route| route.path)
 }
 
-/// `GET /`.
+/// `GET /`: returns the version, the node id and the list of routes.
 async fn index(app: App, call: Call) -> Result<Response, Failure> {
     #[derive(Serialize)]
     struct Index {
@@ -398,7 +398,7 @@ fn unknown(method: &Method, uri: &Uri) -> Failure {
     Failure::new(ProblemCode::UnknownRoute, format!("there is no route {method} {}", uri.path()), hint)
 }
 
-/// The answer to a request without a route.
+/// The error for a request that matches no route: an unknown path, or a method that is not allowed.
 pub(crate) fn missing(method: &Method, uri: &Uri) -> Failure {
     let methods: Vec<&str> =
         ROUTES.iter().filter(|route| matches(route.path, uri.path())).map(|route| route.method).collect();
@@ -454,7 +454,7 @@ pub(crate) mod tests {
     use crate::connection::{Access, Connection};
     use crate::server::{Listeners, RunningServer, Server};
 
-    /// The role that each route needs, written a second time: a new route must be added here with a decision.
+    /// The role that each route needs. The list repeats `ROUTES` on purpose, so that the author of a new route must confirm its role.
     const NEEDED: &str = "\
         GET /livez, GET /readyz, GET /ui, GET /ui/, GET /ui/{file}
         reader GET /, GET /v1/machines, GET /v1/machines/{machine}, GET /v1/machines/{machine}/instances,
@@ -489,7 +489,7 @@ pub(crate) mod tests {
     pub(crate) struct Guarded {
         pub(crate) server: RunningServer,
         app: App,
-        /// The principal of all requests, in place of their tokens.
+        /// If set, all requests are made as this principal, and their tokens are ignored.
         caller: Option<Caller>,
         _directory: TempDir,
     }
@@ -558,7 +558,7 @@ pub(crate) mod tests {
             let name = format!("{} {}", route.method, route.path);
             let needed = needed(&name);
             assert_eq!(route.needs, needed, "{name}");
-            // Without a mistake the feed would never end.
+            // Send an invalid `from` to `/v1/watch`, because a valid request would stream forever.
             let query = if route.path == "/v1/watch" { "?from=x" } else { "" };
             let path = |machine| route.path.replace("{machine}", machine).replace(['{', '}'], "") + query;
             for headers in [&[][..], &[("authorization", "Bearer p99")], &[("authorization", "Basic cDA6")]] {
@@ -592,7 +592,7 @@ pub(crate) mod tests {
         let (status, first) = guarded.ask("POST", create, &[one, key], r#"{"id":"a"}"#).await;
         assert_eq!(status, 201, "{first}");
         assert_eq!(guarded.ask("POST", create, &[one, key], r#"{"id":"a"}"#).await, (201, first));
-        // With the key of the first principal this would be `key_reused`.
+        // Idempotency keys are separate for each principal. Otherwise this request would be rejected as `key_reused`.
         let (status, body) = guarded.ask("POST", create, &[other, key], r#"{"id":"b"}"#).await;
         assert_eq!(status, 201, "{body}");
 
@@ -637,7 +637,7 @@ pub(crate) mod tests {
         guarded.server.shutdown().await;
     }
 
-    /// Without this a node that is cut off would accept a revoked token for ever.
+    /// A node must stop trusting its table of principals without a leader. Otherwise a partitioned node would accept a revoked token forever.
     #[tokio::test]
     async fn a_node_without_a_leader_soon_accepts_no_token() {
         let directory = tempfile::tempdir().unwrap();
@@ -667,7 +667,7 @@ pub(crate) mod tests {
         let ask =
             || guarded.ask("GET", "/v1/machines?consistency=stale", &[("authorization", "Bearer p0")], "");
         assert_eq!(ask().await.0, 200);
-        // The requests do not pause: none of them may count as a proof that the token is still valid.
+        // Keep sending requests while the other nodes stop: using a token must not extend the time for which the node trusts it.
         let stop = async {
             for server in servers {
                 server.shutdown().await;
@@ -684,7 +684,7 @@ pub(crate) mod tests {
         guarded.server.shutdown_with_all().await;
     }
 
-    /// A node of the release before could not read the command.
+    /// A node of an older release could not read a command that adds a principal.
     #[tokio::test]
     async fn no_principal_enters_the_log_before_all_nodes_understand_it() {
         let mut guarded = Guarded::start(&[], 1).await;

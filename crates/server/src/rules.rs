@@ -13,14 +13,14 @@ use crate::audit::Audit;
 use crate::config::ServerConfig;
 use crate::problem::Failure;
 
-/// What a node needs to decide about requests, beside the replicated table.
+/// The node-local data for authorizing requests, in addition to the replicated table of principals.
 #[derive(Debug)]
 pub(crate) struct Rules {
     /// The client certificates that are always operators.
     pub(crate) operators: Vec<String>,
     pub(crate) audit: Audit,
     pub(crate) started: Instant,
-    /// When this node last asked for the current table, in milliseconds since its start. 0: never.
+    /// When this node last confirmed that its table of principals is current, in milliseconds since the node's start. 0: never.
     pub(crate) confirmed_ms: AtomicU64,
 }
 
@@ -87,7 +87,7 @@ mod tests {
     use super::Hosts;
     use crate::config::ServerConfig;
 
-    /// Q16: any `Host` was accepted, so a web page could read and change a cluster by DNS rebinding.
+    /// Regression test: any `Host` was accepted, so a web page could read and change a cluster by DNS rebinding (Q16).
     #[test]
     fn only_addresses_and_names_from_the_settings_are_hosts_of_this_server() {
         let mut config = ServerConfig::default();

@@ -30,12 +30,12 @@ use crate::hooks;
 /// Starts servers.
 pub struct Server;
 
-/// Bound sockets, in place of the addresses in the settings.
+/// Sockets that are already bound. The server uses them instead of the listen addresses in the settings.
 #[derive(Debug, Default)]
 pub struct Listeners {
-    /// For clients.
+    /// The listening socket for clients.
     pub api: Option<TcpListener>,
-    /// For peers.
+    /// The listening socket for peers.
     pub peer: Option<TcpListener>,
 }
 
@@ -61,11 +61,11 @@ pub enum StartError {
     /// The server cannot listen on an address.
     #[error("cannot listen for {side} on {address}: {}", listen_help(.source, .setting))]
     Listen {
-        /// `clients` or `peers`.
+        /// The purpose of the socket: `clients` or `peers`.
         side: &'static str,
-        /// The address.
+        /// The address that could not be bound.
         address: String,
-        /// The setting with this address.
+        /// The name of the setting that contains the address.
         setting: &'static str,
         /// The error of the operating system.
         source: io::Error,
@@ -158,7 +158,7 @@ impl RunningServer {
         self.peer_address
     }
 
-    /// The node.
+    /// The Raft node that this server runs.
     pub fn node(&self) -> &Node<Registry> {
         &self.node
     }
@@ -168,7 +168,7 @@ impl RunningServer {
         self.node.stopped().await
     }
 
-    /// Stops the server; see the comment of this file. Returns when the data folder is free.
+    /// Stops the server gracefully: hands the leadership over, finishes open requests and stops the node. Returns when the data folder is free.
     pub async fn shutdown(self) {
         self.stopping.cancel();
         self.node.hand_over().await;
@@ -192,7 +192,7 @@ impl RunningServer {
         }
         self.node.stop_at_once().await;
         if let Some(export) = self.export.take() {
-            // It sends the last spans. A collector that hangs does not delay the end.
+            // The export task sends its last spans. The timeout keeps a hanging collector from blocking the shutdown.
             let _ = tokio::time::timeout(EXPORT_PATIENCE, export).await;
         }
         tracing::info!("server stopped");

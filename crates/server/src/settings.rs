@@ -7,13 +7,13 @@ use quorate::Reads;
 
 use crate::config::{MemberSettings, ServerConfig};
 
-/// One setting.
+/// One setting: its name, its description, and the functions that parse and print its value.
 pub(crate) struct Setting {
-    /// The name: `section.key`.
+    /// The name of the setting: `section.key`.
     pub(crate) key: &'static str,
-    /// The purpose, in one line.
+    /// The purpose of the setting, in one line.
     pub(crate) about: &'static str,
-    /// Parses the value.
+    /// Parses a value and stores it in the settings.
     pub(crate) set: fn(&mut ServerConfig, &str) -> Result<(), String>,
     /// The value as text, in the form that `set` parses. Secrets are masked.
     pub(crate) get: fn(&ServerConfig) -> String,
@@ -365,7 +365,7 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// The address of a collector.
+/// Validates the URL of the OpenTelemetry collector. An empty text means no collector.
 fn collector(text: &str) -> Result<Option<String>, String> {
     let Some(endpoint) = none_if_empty(text) else { return Ok(None) };
     if !cfg!(feature = "otlp") {
@@ -400,7 +400,7 @@ fn show_duration(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
-/// A size in bytes, or with the unit KiB, MiB or GiB.
+/// Parses a size in bytes, or with the unit KiB, MiB or GiB.
 fn size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let wrong = || format!("invalid size `{text}`; write bytes or a unit, as in 65536, 64KiB or 2MiB");
     let units = [("KiB", 10), ("MiB", 20), ("GiB", 30)];
@@ -420,7 +420,7 @@ fn show_size(bytes: u64) -> String {
     bytes.to_string()
 }
 
-/// A list of members, as in `1=10.0.0.1:7481/10.0.0.1:7480,2=10.0.0.2:7481`.
+/// Parses a list of members, as in `1=10.0.0.1:7481/10.0.0.1:7480,2=10.0.0.2:7481`.
 fn members(text: &str) -> Result<Vec<MemberSettings>, String> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(member).collect()
 }

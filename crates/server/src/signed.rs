@@ -1,4 +1,4 @@
-//! Signed proposals: the checks before one enters the log, and its record in a history.
+//! Signed proposals: their verification before they enter the log, and their presentation in a history.
 
 use quorate::RequestId;
 use quorate_api::header::{IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_REQUEST};
@@ -12,7 +12,7 @@ use crate::app::App;
 use crate::call::Call;
 use crate::problem::Failure;
 
-/// Reads a signed proposal and checks everything except the time limit: a copy of an applied proposal gets the first answer, also after the limit.
+/// Reads and verifies a signed proposal. The expiry is not checked here, so that a late retry of an applied proposal gets the original reply.
 pub(crate) async fn admit(
     app: &App,
     call: &Call,
@@ -26,7 +26,7 @@ pub(crate) async fn admit(
             ));
         }
     }
-    // Also refuses keys that are there twice, which two programs could read differently.
+    // `Call::json` also refuses duplicate JSON keys, which two programs could read differently.
     let SignedText { machine, id, by, .. } = call.json()?;
     let signature = from_hex(signature).ok_or_else(|| {
         Failure::malformed(
@@ -53,7 +53,7 @@ pub(crate) async fn admit(
     Ok((signed, statement.request_id()))
 }
 
-/// Adds the parts of the signed text to a record.
+/// Fills in the actor, the request id and the data of a history record from its signed text, if it has one.
 pub(crate) fn complete(record: &mut HistoryRecord) -> Result<(), Failure> {
     let Some(proof) = &record.signed else { return Ok(()) };
     let text: SignedText = serde_json::from_str(&proof.text).map_err(|error| {
@@ -148,7 +148,7 @@ mod tests {
         let (status, body) = ask("p0", "a", &signed, &[("quorate-actor", "bob")]).await;
         assert!(status == 400 && body.contains("not signed"), "{body}");
 
-        // The time limit is decided in the log: a copy of an applied proposal still gets the first answer.
+        // The expiry is checked in `apply`, so a retry of an applied proposal still gets the original reply.
         let expired = with(&|text| (text.until_ms, text.key) = (1, "old".to_owned()), 1);
         let (status, body) = ask("p0", "a", &expired, &[]).await;
         assert!(status == 403 && body.contains("time limit"), "{body}");

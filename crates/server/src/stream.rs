@@ -1,4 +1,4 @@
-//! Answers that are sent while they are made: backups, batches and the feed. Each waits for its client, so at most a few parts are in memory.
+//! Streamed answers: backups, batches and the feed. The producer waits for the client to read, so only a few chunks are in memory.
 
 use std::io;
 use std::pin::Pin;
@@ -14,23 +14,23 @@ use tokio::sync::mpsc;
 
 use crate::connection::Exchange;
 
-/// Marks an answer that is not complete yet, and that counts its own memory and time.
+/// Marks an answer as streamed. The stream enforces its own memory limit and timeout.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Streamed;
 
-/// The parts of an answer.
+/// The body of a streamed answer, whose chunks come from a channel.
 pub(crate) struct Parts {
     pub(crate) parts: mpsc::Receiver<io::Result<Bytes>>,
     /// The number of bytes that are still to be sent. `None`: the answer ends when the sender is dropped.
     pub(crate) left: Option<u64>,
-    /// `None` after the last part, which then holds the exchange.
+    /// Keeps the request registered as open on its connection. `None` after the last chunk.
     pub(crate) exchange: Option<Exchange>,
-    /// The time limit for the client to read one part.
+    /// The time limit for the client to read one chunk.
     pub(crate) patience: Duration,
 }
 
 impl Parts {
-    /// The answer with these parts.
+    /// Builds the HTTP response that streams this body.
     pub(crate) fn answer(self, media_type: &'static str) -> Response {
         let mut response = Response::new(Body::new(self));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
@@ -46,7 +46,7 @@ impl hyper::body::Body for Parts {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let this = self.get_mut();
         let Some(exchange) = &this.exchange else { return Poll::Ready(None) };
-        // The connection asks for a part when it has written the one before, so now the client waits for the server.
+        // The previous chunk is written, so the client now waits for the server: suspend the client's read timeout.
         exchange.expect_reading(None);
         let part = ready!(this.parts.poll_recv(context));
         let mut part = match (part, this.left) {

@@ -18,7 +18,7 @@ use crate::call::{Call, WriteHeaders};
 use crate::problem::{Failure, json};
 use crate::translate;
 
-/// Handles a take.
+/// Handles `POST /v1/machines/{machine}/take`.
 pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["after", "timeout", "wait"])?;
     let wait = call.duration("wait")?.unwrap_or_default();
@@ -30,12 +30,12 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
     let take = Take { machine: machine.clone(), state, event, condition, data, roles };
     let (line, actor) = (app.lines.of(&machine, &take.state), call.write_headers()?.actor);
-    // Each attempt has a request id of its own, and the cluster repeats the answer to it. So a repeated call must find out which attempts were made before,
-    // unless the caller says that this is a new one.
+    // A waiting call may propose several times. Each attempt has its own request id, for which the cluster keeps the reply. So a retried call must
+    // replay the earlier attempts to find their result, unless the caller marks the call as new.
     let (waits, first) = (!wait.is_zero(), call.number::<u64>("after")?);
     let is_repeated = call.write_headers()?.request_id.is_some()
         && (first.is_none() || call.header(QUORATE_AGE_MS)? != Some("0"));
-    // Attempts up to this index were made before. Before the call waits, this node must know all instances that exist now.
+    // Replies up to the log index `before` belong to an earlier call. The read also ensures that this node knows all existing instances.
     let mut before = match (is_repeated, waits) {
         (true, _) => None,
         (false, true) => Some(app.read_index().await?),
@@ -47,7 +47,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
             let _turn = line.lock().await;
             appears(&app, &take, actor.as_deref()).await;
         };
-        // The first look does not count as waiting.
+        // Check once without a timeout, so that even a very short `wait` finds an existing instance.
         if looks
             && !is_there(&app, &take, actor.as_deref()).await
             && tokio::time::timeout_at(until, seen).await.is_err()
@@ -90,7 +90,7 @@ async fn appears(app: &App, take: &Take, actor: Option<&str>) {
         if is_there(app, take, actor).await {
             return;
         }
-        // Under load the state changes all the time. A guard may wait for a time, with which nothing changes.
+        // The pause limits polling under load. The timeout is needed because a guard that reads `now` can become true without a new entry.
         tokio::time::sleep(LOOK_PAUSE).await;
         let _ = tokio::time::timeout(LOOK_AGAIN, app.node.wait(|status| status.applied_index > seen)).await;
     }
@@ -105,7 +105,7 @@ async fn is_there(app: &App, take: &Take, actor: Option<&str>) -> bool {
     matches!(found.await, Ok(Stale { value: true, .. }))
 }
 
-/// The present context of an instance that was taken. If it has ended in the meantime, the context is gone.
+/// Reads the context of a taken instance if it was too large for the reply. The result is empty if the instance was deleted meanwhile.
 async fn large_context(app: &App, taken: &TakenReply) -> Result<Map<String, Value>, Failure> {
     let (machine, id) = (taken.machine.clone(), taken.id.clone());
     let found = app.node.read(move |registry| registry.instance(&machine, &id)).await;
@@ -113,7 +113,7 @@ async fn large_context(app: &App, taken: &TakenReply) -> Result<Map<String, Valu
     Ok(found.map(|instance| instance.context).unwrap_or_default())
 }
 
-/// The headers of one attempt. Each has a request id of its own, because the cluster gives the answer "none" to all copies of an attempt.
+/// The headers of one attempt to take an instance. Each attempt needs a new request id, or the cluster would repeat its reply "none".
 fn headers_of(call: &Call, attempt: u64) -> Result<WriteHeaders, Failure> {
     let mut headers = call.write_headers()?;
     if attempt > 0 {
@@ -132,7 +132,7 @@ fn headers_of(call: &Call, attempt: u64) -> Result<WriteHeaders, Failure> {
     Ok(headers)
 }
 
-/// `DELETE /v1/machines/{machine}/instances/{id}`.
+/// `DELETE /v1/machines/{machine}/instances/{id}`: deletes an instance with its history.
 pub(crate) async fn delete(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["force", "reason", "timeout"])?;
     let (machine, id, force) = (call.path("machine"), call.path("id"), call.flag("force")?);
@@ -155,7 +155,7 @@ pub(crate) async fn delete(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(deletion.meaning().status, &deletion))
 }
 
-/// The pause between two looks for an instance.
+/// The minimum pause between two checks for an available instance.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
-/// The longest time without a look.
+/// How long a waiting call waits for a new log entry before it checks for an available instance anyway.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);

@@ -1,4 +1,4 @@
-//! The metrics of the HTTP interface, and the page with these and the metrics of the node.
+//! The metrics of the HTTP interface, and the `/metrics` page, which also shows the metrics of the node.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,7 +26,7 @@ pub(crate) struct Telemetry {
     requests: Family<RequestLabels, Counter>,
     durations: Family<RouteLabels, Histogram, fn() -> Histogram>,
     proposals: Family<OutcomeLabels, Counter>,
-    /// The instances of all machines.
+    /// The number of instances of all machines.
     pub(crate) instances: Gauge,
     /// The memory of all instances and definitions, in bytes.
     pub(crate) state_bytes: Gauge,
@@ -146,8 +146,8 @@ impl Telemetry {
     }
 }
 
-/// Runs a handler. If it panics, the client gets an error answer and the log a message. This is safe, because handlers only translate. A panic in the node
-/// itself stops the node.
+/// Runs a handler. If it panics, the panic is logged and the client gets an error answer. This is safe, because handlers do not change the replicated
+/// state directly. A panic in the node itself stops the node.
 pub(crate) async fn guarded(handler: impl Future<Output = Result<Response, Failure>>) -> Response {
     let mut handler = pin!(handler);
     poll_fn(|context| {
@@ -163,7 +163,7 @@ pub(crate) async fn guarded(handler: impl Future<Output = Result<Response, Failu
     .await
 }
 
-/// The label for a method. Clients could send any number of unknown methods.
+/// The metric label for an HTTP method. Unknown methods share one label, so that clients cannot create unlimited labels.
 fn method_word(method: &Method) -> &'static str {
     match method.as_str() {
         "GET" => "GET",

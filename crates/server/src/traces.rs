@@ -1,4 +1,4 @@
-//! The trace of a request (W3C Trace Context and Baggage): its id stands in the lines of the log, and a sampled request becomes a span for the
+//! The trace of a request (W3C Trace Context and Baggage): its id appears in the lines of the log, and a sampled request becomes a span for the
 //! collector. The leader adds the steps of the proposal; `otlp.rs` sends both.
 
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use tokio::sync::broadcast;
 
 use crate::config::TraceSettings;
 
-/// A trace, and the place of a span in it.
+/// The content of a `traceparent` header: the trace id, the parent span and the sampling flag.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TraceContext {
-    /// 32 hex digits.
+    /// The id of the trace: 32 hex digits.
     pub(crate) trace_id: String,
-    /// The span that contains the next one: 16 hex digits.
+    /// The id of the parent span: 16 hex digits.
     pub(crate) parent_id: String,
     pub(crate) is_sampled: bool,
 }
@@ -45,10 +45,10 @@ impl TraceContext {
 #[derive(Debug)]
 pub(crate) struct RequestTrace {
     pub(crate) trace_id: String,
-    /// The span of the client. `None` if the trace begins here.
+    /// The id of the client's span. `None` if the trace begins here.
     #[cfg_attr(not(feature = "otlp"), expect(dead_code, reason = "only the export reads it"))]
     pub(crate) parent_id: Option<String>,
-    /// The span of this request.
+    /// The id of this request's span.
     pub(crate) span_id: String,
     /// Whether the request is sampled and there is a collector. Only then the leader records its steps.
     pub(crate) is_exported: bool,
@@ -57,12 +57,12 @@ pub(crate) struct RequestTrace {
 }
 
 impl RequestTrace {
-    /// Names the trace in the lines of the log. The span has the highest level, so it appears at every log level.
+    /// A `tracing` span that adds the trace id to log lines. The span has the level `error`, so it appears at every log level.
     pub(crate) fn lines(&self) -> tracing::Span {
         tracing::error_span!("request", trace_id = self.trace_id)
     }
 
-    /// The trace context for the leader.
+    /// The `traceparent` value that is sent to the leader with the proposal.
     pub(crate) fn traceparent(&self) -> String {
         format!("00-{}-{}-01", self.trace_id, self.span_id)
     }
@@ -83,7 +83,7 @@ pub(crate) struct RequestSpan {
 /// Decides which requests are traced.
 pub(crate) struct Tracer {
     settings: TraceSettings,
-    /// Requests without a trace context since the start.
+    /// Counts the requests without a trace context, for sampling one in `sample_one_in`.
     untraced: AtomicU64,
     /// The queue of the export. If it is full, the oldest span is dropped and counted.
     spans: broadcast::Sender<RequestSpan>,
@@ -113,7 +113,7 @@ impl Tracer {
         if trace.is_exported {
             let (method, route) = (method.to_string(), route.to_owned());
             let (begin, end) = (trace.begin, SystemTime::now());
-            // Without a receiver the export has ended, because the server stops.
+            // Sending fails only if the export task has ended during shutdown.
             let _ = self.spans.send(RequestSpan { trace, method, route, status, begin, end });
         }
     }
@@ -143,7 +143,7 @@ impl Tracer {
     }
 }
 
-/// The baggage of a request: as many of its members as fit.
+/// The entries of the request's W3C `baggage` headers that fit into `BAGGAGE_BYTES_MAX`.
 fn baggage(headers: &HeaderMap) -> Option<String> {
     let values = headers.get_all(BAGGAGE).iter().filter_map(|value| value.to_str().ok());
     let mut kept = String::new();
@@ -176,7 +176,7 @@ mod tests {
         let good = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let context = TraceContext::parse(good).expect("it is a trace context");
         assert_eq!((context.parent_id.as_str(), context.is_sampled), ("b7ad6b7169203331", true));
-        // The lowest bit counts. Later versions of the standard use others.
+        // Only the lowest flag bit means "sampled". Later versions of the standard use the other bits.
         for (flags, is_sampled) in [("-03", true), ("-ff", true), ("-00", false), ("-02", false)] {
             let context = TraceContext::parse(&good.replace("-01", flags));
             assert_eq!(context.map(|context| context.is_sampled), Some(is_sampled), "{flags}");

@@ -71,7 +71,7 @@ pub(crate) fn creation_word(creation: &Creation) -> &'static str {
     }
 }
 
-/// The label of a proposal without an outcome in the metrics.
+/// The metric label for a proposal that failed with an error.
 pub(crate) fn problem_word(code: ProblemCode) -> &'static str {
     match code.meaning().status {
         429 => "overloaded",
@@ -81,13 +81,13 @@ pub(crate) fn problem_word(code: ProblemCode) -> &'static str {
     }
 }
 
-/// The reply belongs to another kind of command. This is a bug.
+/// The internal error for a reply that belongs to the wrong kind of command, which indicates a bug.
 pub(crate) fn strange_reply() -> Failure {
     tracing::error!("the registry answered with the reply of another command");
     Failure::internal(Fate::Applied)
 }
 
-/// Checks a command before it is proposed. An invalid command is a problem; a command that is too large is a rejection.
+/// Checks a command before it is proposed. A malformed command gives the outer error; a command that is too large gives a rejection.
 pub(crate) fn check(command: &Command) -> Result<Result<(), Rejection>, Failure> {
     match command.check() {
         Ok(()) => Ok(Ok(())),
@@ -101,7 +101,7 @@ pub(crate) fn check(command: &Command) -> Result<Result<(), Rejection>, Failure>
     }
 }
 
-/// Translates an error of the node. Two errors are rejections, because there are codes for them; the others are problems.
+/// Translates an error of the node. `KeyReused` and `TooLarge` become rejections; all other errors become error answers.
 pub(crate) fn refused(error: &ProposeError, telemetry: &Telemetry) -> Result<Rejection, Failure> {
     match error {
         ProposeError::KeyReused => Ok(Rejection::new(RejectionCode::KeyReused, error.to_string())),

@@ -1,4 +1,5 @@
-//! The console: `/ui/`, a page that shows the cluster and its machines. It has no secrets and needs no identity; it asks the HTTP interface with the rights of its user.
+//! The web console at `/ui/`, which shows the cluster and its machines. Its files contain no secrets and need no authentication; the page calls the
+//! HTTP interface with the rights of its user.
 
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -9,17 +10,17 @@ use crate::app::App;
 use crate::call::Call;
 use crate::problem::{Failure, json};
 
-/// `GET /ui`: a relative address on the page needs the slash.
+/// `GET /ui`: redirects to `/ui/`, because the relative URLs on the page need the trailing slash.
 pub(crate) async fn redirect(_: App, _: Call) -> Result<Response, Failure> {
     Ok(Redirect::permanent("/ui/").into_response())
 }
 
-/// `GET /ui/`.
+/// `GET /ui/`: the HTML page of the web console.
 pub(crate) async fn page(_: App, _: Call) -> Result<Response, Failure> {
     Ok(console_file("index.html"))
 }
 
-/// `GET /ui/{file}`: its scripts and its style.
+/// `GET /ui/{file}`: the scripts and the style sheet of the web console.
 pub(crate) async fn part(_: App, call: Call) -> Result<Response, Failure> {
     Ok(console_file(&call.path("file")))
 }

@@ -1,13 +1,13 @@
-//! The lines in which the calls of `take.rs` wait for an instance.
+//! The queues in which `take` requests wait for an instance.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// The waiting calls for each machine and state. The first one of a line looks for instances, the others wait for their turn. So a new instance wakes one of them.
+/// One queue of waiting `take` requests for each machine and state. Only the first request polls, so a new instance does not wake them all.
 #[derive(Debug, Default)]
 pub(crate) struct Lines(Mutex<HashMap<(String, String), Weak<Line>>>);
 
-/// The first call of a line holds it.
+/// A queue of waiting `take` requests. The request at the front holds the mutex.
 type Line = tokio::sync::Mutex<()>;
 
 impl Lines {

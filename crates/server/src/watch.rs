@@ -22,12 +22,12 @@ use crate::feed::{End, Reader};
 use crate::problem::Failure;
 use crate::stream::Parts;
 
-/// Handles a reader.
+/// Handles `GET /v1/watch`: streams the events of the feed to a client.
 pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["machine", "id", "state", "from"])?;
     let text = |name| call.text(name).map(str::to_owned);
     let filter = EventFilter { machine: text("machine"), id: text("id"), state: text("state") };
-    // A browser sends the last position by itself when it connects again.
+    // A browser sends its last position as `Last-Event-ID` when it reconnects.
     let from = call.header("last-event-id")?.filter(|id| !id.is_empty()).or(call.text("from"));
     let from = from.map(str::parse::<Position>).transpose().map_err(|error| {
         Failure::malformed(error.to_string(), "send the `position` of the last event that you have received")
@@ -35,12 +35,12 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     let reader = Reader::new(&app, filter, app.place(from).await?);
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
     let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
-    // This ends at the latest with the connection, which drops the receiver.
+    // The task ends at the latest when the connection closes, because that drops the receiver of the channel.
     tokio::spawn(send(app, reader, call.caller.clone(), call.connection.hold(), sender));
     Ok(Parts { parts, left: None, exchange, patience }.answer("text/event-stream"))
 }
 
-/// Sends events until the client has gone, its token is revoked, or its next event is gone.
+/// Sends events until the client disconnects, its token is revoked, or the feed no longer keeps its next event.
 async fn send(
     app: App,
     mut reader: Reader,
@@ -87,7 +87,7 @@ async fn send(
             let problem = serde_json::to_string(&problem(end)).unwrap_or_default();
             part.push_str(&format!("event: end\ndata: {problem}\n\n"));
         }
-        // This part may wait here, and the one before in the connection.
+        // Reserve memory for two chunks: this chunk may wait here while the previous chunk is still buffered in the connection.
         if !held.grow_to(2 * part.len()) {
             tracing::debug!("a reader of the feed has no memory for its next events");
             return;
@@ -98,12 +98,12 @@ async fn send(
     }
 }
 
-/// The names of machines are no secret, but their events are.
+/// Whether the caller has the role reader for the machine of the event.
 pub(crate) fn may_read(caller: Option<&Caller>, event: &FeedEvent) -> bool {
     caller.is_none_or(|caller| caller.may(Role::Reader, Some(&event.machine)))
 }
 
-/// The reason for the client.
+/// The error that tells the client why its stream ends.
 pub(crate) fn problem(end: &End) -> Problem {
     match end {
         End::Gone => Failure::query(&QueryError::Gone).into_problem(),
@@ -111,9 +111,9 @@ pub(crate) fn problem(end: &End) -> Problem {
     }
 }
 
-/// The interval in which a quiet reader learns its position.
+/// The interval at which a client is sent its current feed position, even without new events.
 pub(crate) const BEAT: Duration = Duration::from_secs(5);
-/// The maximum number of parts that wait for the client.
+/// The maximum number of response chunks that are buffered for the client.
 const PARTS_LEN_MAX: usize = 1;
-/// Events are sent when they are as large as this, in bytes, also if more are there.
+/// Buffered events are sent when they reach this size in bytes, even if more events are ready.
 const PART_BYTES: usize = 32 << 10;

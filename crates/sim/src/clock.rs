@@ -1,5 +1,5 @@
-//! A node's clock, and the ticks that it gives to a running node. A node that nothing happens to is left alone until its next
-//! deadline, as in production: the ticks in between are given together, and before anything else that comes earlier.
+//! A node's clock, and the ticks that it gives to the running node. As in production, an idle node sleeps until its next deadline or
+//! input. Then it gets all elapsed ticks at once, before the input.
 
 use crate::event::{Event, Life};
 use crate::scene::Scene;
@@ -7,11 +7,11 @@ use crate::scene::Scene;
 /// A clock that may run fast or slow, or stand still for a while. It never goes back.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Clock {
-    /// It runs at this many thousandths of true time.
+    /// The rate of the clock, in thousandths of true time.
     pub(crate) per_mille: u64,
-    /// What it showed at the true time `since_us`.
+    /// The reading of the clock at the true time `since_us`.
     shown_us: u64,
-    /// From when on it runs; before that, it shows `shown_us`.
+    /// The true time at which the clock starts to run. Before that time the clock shows `shown_us`.
     pub(crate) since_us: u64,
 }
 
@@ -22,17 +22,17 @@ impl Clock {
         Clock { per_mille, shown_us: 0, since_us: 0 }
     }
 
-    /// What it shows at this true time, in microseconds.
+    /// The reading of the clock at the true time `now_us`, in microseconds.
     pub(crate) fn shows(&self, now_us: u64) -> u64 {
         self.shown_us + now_us.saturating_sub(self.since_us) * self.per_mille / 1000
     }
 
-    /// The first true time at which it shows this.
+    /// The first true time at which the clock shows `shown_us`.
     fn when(&self, shown_us: u64) -> u64 {
         self.since_us + (shown_us.saturating_sub(self.shown_us) * 1000).div_ceil(self.per_mille)
     }
 
-    /// From `since_us` on it runs at this rate; until then it stands still.
+    /// Stops the clock until `since_us`. After that the clock runs at the rate `per_mille`.
     pub(crate) fn set(&mut self, now_us: u64, since_us: u64, per_mille: u64) {
         assert!(since_us >= now_us, "a clock is changed now or later");
         assert!(per_mille > 0, "a clock that stands still for good never starts an election");
@@ -40,16 +40,16 @@ impl Clock {
     }
 }
 
-/// The ticks of one life of a node.
+/// Generates the ticks of a node, from one start to the next crash.
 #[derive(Debug)]
 pub(crate) struct Timer {
     life: Life,
     clock: Clock,
-    /// What the clock shows at the next tick that was not given yet.
+    /// The clock reading at which the node's next tick is due.
     next_tick_us: u64,
     /// How many ticks from `next_tick_us` on lie before the next deadline.
     skips: u64,
-    /// For when the node has an alarm.
+    /// The time of the node's scheduled alarm, if there is an alarm.
     alarm_us: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ impl Timer {
         Timer { life, clock, next_tick_us: clock.shows(now_us) + TICK_US, skips: 0, alarm_us: None }
     }
 
-    /// Takes the ticks that have passed and were not given yet.
+    /// Returns the number of ticks that have elapsed since the last call.
     pub(crate) fn take_ticks(&mut self, now_us: u64) -> u64 {
         let shown_us = self.clock.shows(now_us);
         if shown_us < self.next_tick_us {
@@ -71,15 +71,14 @@ impl Timer {
         ticks
     }
 
-    /// Sees to an alarm when this many ticks will have passed since the last that was given.
+    /// Sets the node's deadline to `ticks` ticks after the last delivered tick, and schedules an alarm for it.
     pub(crate) fn set_deadline(&mut self, scene: &mut Scene, ticks: u64) {
         assert!(ticks > 0, "what is due was done in this turn");
         self.skips = ticks - 1;
         self.set_alarm(scene);
     }
 
-    /// An alarm rings: whether it is the node's, and its deadline has come. The deadline may have moved since the alarm was set; then there
-    /// is another one.
+    /// Handles an alarm. Returns true if it is the current alarm and the deadline is reached. If the deadline was postponed, sets a new alarm.
     pub(crate) fn rings(&mut self, scene: &mut Scene) -> bool {
         if self.alarm_us != Some(scene.now_us) {
             return false;
@@ -98,7 +97,7 @@ impl Timer {
         self.set_alarm(scene);
     }
 
-    /// An alarm that comes too early costs less than one for each deadline: most deadlines are put off again and again.
+    /// Schedules an alarm for the deadline, unless an earlier alarm is set. Most deadlines are postponed many times, so this saves events.
     fn set_alarm(&mut self, scene: &mut Scene) {
         let at_us = self.deadline_us().max(scene.now_us);
         if self.alarm_us.is_none_or(|alarm_us| at_us < alarm_us) {
@@ -112,7 +111,7 @@ impl Timer {
     }
 }
 
-/// A tick of a clock that runs true.
+/// The length of a tick on an accurate clock, in microseconds.
 pub(crate) const TICK_US: u64 = 10_000;
 
 #[cfg(test)]
@@ -129,7 +128,7 @@ mod tests {
         Scene::new(1, Profile::draw(1), network, Trace::new(TraceMode::Off))
     }
 
-    /// Runs the alarms until one is due; the ticks that it gives and when.
+    /// Runs the alarms until the deadline is reached. Returns the elapsed ticks and the current time.
     fn next_due(scene: &mut Scene, timer: &mut Timer) -> (u64, u64) {
         loop {
             assert!(scene.take_before(u64::MAX).is_some(), "there is always an alarm");
@@ -147,7 +146,7 @@ mod tests {
         let mut timer = Timer::start(life, clock, 0);
         timer.set_deadline(&mut scene, 20);
         assert_eq!(next_due(&mut scene, &mut timer), (20, 200_000));
-        // Put off: the alarm rings too early and is set again.
+        // The deadline is postponed: the alarm rings too early and is set again.
         timer.set_deadline(&mut scene, 5);
         assert_eq!(timer.take_ticks(235_000), 3);
         timer.set_deadline(&mut scene, 10);

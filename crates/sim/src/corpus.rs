@@ -1,5 +1,5 @@
-//! The runs that once failed, each with its story. They run before all others. A failing run writes its page by itself; the engineer who repairs it
-//! adds the story.
+//! The corpus: runs that once failed, kept as regression tests that run before fresh seeds. The simulator writes a file (a page) for
+//! each failing run. The engineer adds a description of the bug and its fix (the story).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,22 +7,22 @@ use std::path::{Path, PathBuf};
 use crate::ended::Ended;
 use crate::recipe::Recipe;
 
-/// A page of the corpus: one run.
+/// One file of the corpus: a run that once failed, and the description of its bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// Where it stands.
+    /// The path of the corpus file.
     pub path: PathBuf,
-    /// The run.
+    /// The seed and the options that reproduce the run.
     pub recipe: Recipe,
     /// The defect and its repair. Empty until an engineer has added it.
     pub story: String,
 }
 
 impl Page {
-    /// Reads a page.
+    /// Parses the text of a corpus file.
     ///
     /// # Errors
-    /// In words, when its `run` line is missing, there twice or not readable, or when a line is none of those that a page has.
+    /// When the `run` line is missing, duplicated or invalid, or when the file has an unknown line.
     pub fn parse(path: &Path, text: &str) -> Result<Page, String> {
         let wrong = |line: usize, what: &str| Err(format!("{}:{}: {what}", path.display(), line + 1));
         let (mut recipe, mut story) = (None, None::<String>);
@@ -57,7 +57,7 @@ impl Page {
         }
     }
 
-    /// The missing parts of this page, for the test that lets no page without a story pass.
+    /// An error message if the description of the bug (the story) is missing or too short.
     pub fn lacks(&self) -> Option<String> {
         let words = self.story.split_whitespace().count();
         (words < STORY_WORDS_MIN).then(|| {
@@ -73,7 +73,7 @@ impl Page {
     }
 }
 
-/// The text of a new page about a run that failed. Its story is to be told.
+/// The text of a new corpus file for a failed run. The description of the bug is left empty.
 pub fn new_page(recipe: &Recipe, ended: &Ended, commit: &str, date: &str) -> String {
     let kind = match ended.exit_code() {
         10 => "panic",
@@ -96,7 +96,7 @@ pub fn new_page(recipe: &Recipe, ended: &Ended, commit: &str, date: &str) -> Str
     text
 }
 
-/// The file name of a run's page: its recipe in one word.
+/// The name of a run's corpus file: the options of the run, joined by hyphens.
 pub fn file_name(recipe: &Recipe) -> String {
     let word: String = recipe
         .to_string()
@@ -113,10 +113,10 @@ pub fn file_name(recipe: &Recipe) -> String {
     name + ".txt"
 }
 
-/// All pages of a folder, in the order of their names. No folder: no pages.
+/// Reads all corpus files of a folder, sorted by name. A missing folder counts as empty.
 ///
 /// # Errors
-/// In words, when the folder or a file of it cannot be read, or a page is none.
+/// When the folder or one of its files cannot be read, or a file is invalid.
 pub fn read(folder: &Path) -> Result<Vec<Page>, String> {
     if !folder.exists() {
         return Ok(Vec::new());
@@ -135,12 +135,12 @@ pub fn read(folder: &Path) -> Result<Vec<Page>, String> {
     paths.iter().map(page).collect()
 }
 
-/// The folder of the source tree from which this was built.
+/// The corpus folder in the source tree from which this crate was built.
 pub fn default_folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
 
-/// The date so many days after 1970-01-01, by years of 365 or 366 days and months of their length.
+/// The date `days` days after 1970-01-01, as `YYYY-MM-DD`.
 pub fn date(days: u64) -> String {
     let is_leap = |year: u64| year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
     let (mut year, mut rest) = (1970, days);
@@ -160,7 +160,7 @@ pub fn date(days: u64) -> String {
     format!("{year}-{month:02}-{:02}", rest + 1)
 }
 
-/// A story that names the defect, its repair and its test has at least so many words.
+/// The minimum number of words in the description of a bug, its fix and its test.
 const STORY_WORDS_MIN: usize = 12;
 const WHAT_LINES_MAX: usize = 20;
 const FILE_NAME_LEN_MAX: usize = 100;

@@ -1,4 +1,4 @@
-//! What a node tells of itself, as it is counted: over many runs each of these must have come (`hits.rs`).
+//! Counts the events that nodes report. `hits.rs` lists the events that must occur at least once over many runs.
 
 use quorate_core::membership::ClusterRefusal;
 use quorate_core::ready::Fact;
@@ -6,7 +6,7 @@ use quorate_replica::cluster::{ClusterError, ClusterOutcome};
 
 use crate::scene::Scene;
 
-/// Counts what must happen at least once in many runs.
+/// Counts an event that a node has reported, for the coverage statistics.
 pub(crate) fn count_fact(scene: &mut Scene, fact: &Fact) {
     if matches!(fact, Fact::Ignored { .. }) {
         scene.count("hostile: message refused");
@@ -48,7 +48,7 @@ pub(crate) fn count_fact(scene: &mut Scene, fact: &Fact) {
     }
 }
 
-/// The answer to an operator, as it is counted.
+/// The name of the counter for the result of an operator's request.
 pub(crate) fn describe_answer(is_transfer: bool, result: &ClusterOutcome) -> &'static str {
     match result {
         Ok(_) if is_transfer => "transfer: another leads",
@@ -66,7 +66,7 @@ pub(crate) fn describe_answer(is_transfer: bool, result: &ClusterOutcome) -> &'s
     }
 }
 
-/// Why a leader gave way of its own accord, and the name under which that is counted.
+/// The reasons for which a leader steps down voluntarily, each with the name of its counter.
 const GAVE_WAY: [(&str, &str); 4] = [
     ("the own disk is slower than the others'", "gave way: slow disk"),
     ("the own disk has not answered for four election timeouts", "gave way: silent disk"),

@@ -1,6 +1,6 @@
-//! The table of "Protocol-Aware Recovery" (FAST 2018): three nodes hold the same four entries, and of the twelve copies each is damaged or not.
-//! In all 4,096 patterns the real core, log, replica and applier run on simulated disks. Where each entry has a copy left, all comes
-//! back and the cluster serves; where an entry has none, no node leads and nothing is guessed, until a copy is put back.
+//! The table of "Protocol-Aware Recovery" (FAST 2018): three nodes hold the same four entries, and of the twelve copies each is
+//! damaged or not. In all 4,096 patterns the real core, log, replica and applier run on simulated disks. If each entry has an intact
+//! copy, the cluster must recover. Otherwise no node may lead or truncate its log until a copy is restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,19 +23,19 @@ use crate::rot::Rot;
 use crate::scene::Scene;
 use crate::trace::{Trace, TraceMode};
 
-/// How many patterns there are.
+/// The number of damage patterns: each of the twelve copies of entries is damaged or intact.
 pub const PATTERNS: u16 = 1 << (NODES * ENTRIES);
 
-/// What became of the patterns with one number of damaged copies.
+/// The results of all damage patterns with the same number of damaged copies.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Row {
-    /// All four entries were applied on all nodes with the right bytes, and a new proposal was committed.
+    /// The number of patterns in which all nodes applied all four entries correctly, and a new proposal was committed.
     pub recovered: u32,
-    /// No node led and nothing was cut, until one node got its copies back: then all recovered.
+    /// The number of patterns in which no node led or truncated its log, and the cluster recovered after one node's files were restored.
     pub unavailable: u32,
 }
 
-/// Runs these patterns. A row for each number of damaged copies, from none to all twelve.
+/// Runs the given damage patterns. Returns one row for each number of damaged copies, from 0 to 12.
 ///
 /// # Errors
 /// The first rule that was broken: a pattern that could recover and did not, or a pattern that could not and had a leader, or any rule of the simulator.
@@ -53,7 +53,7 @@ pub fn run(patterns: impl IntoIterator<Item = u16>) -> Result<[Row; 13], Violati
     Ok(rows)
 }
 
-/// Three disks with the same log, and the entries in it that are damaged.
+/// The starting point of each pattern: three disks with the same log, and the ids of the entries to damage.
 struct Origin {
     disks: Vec<SimDisk>,
     entries: Vec<EntryId>,
@@ -162,7 +162,7 @@ impl Trial {
         &self.members[&NodeId::new(node)]
     }
 
-    /// Proposes a value again and again, to any leader. True when it was answered in time and all nodes have applied all values up to it.
+    /// Proposes `value` to the leader, with retries. Returns true if it was answered in time and all nodes have applied the values 1 to `value`.
     fn serves(&mut self, value: u64, within_us: u64) -> Result<bool, Violation> {
         let until_us = self.scene.now_us + within_us;
         let wanted: Vec<u64> = (1..=value).collect();
@@ -193,7 +193,7 @@ impl Trial {
         }
     }
 
-    /// Lets events happen for so long, or until it is done. Whether it is done.
+    /// Runs events for `for_us` microseconds, or until `done` holds. Returns whether `done` holds.
     fn advance(&mut self, for_us: u64, done: impl Fn(&Trial) -> bool) -> Result<bool, Violation> {
         let until_us = self.scene.now_us + for_us;
         while let Some(event) = self.scene.take_before(until_us) {
@@ -254,6 +254,6 @@ fn of(members: &mut BTreeMap<NodeId, Member>, node: NodeId) -> &mut Member {
 
 const NODES: u64 = 3;
 const ENTRIES: u64 = 4;
-/// Whose values the entries carry.
+/// The client id in all proposed commands.
 const CLIENT: u32 = 1;
 const PROPOSE_AGAIN_US: u64 = SECOND_US / 4;

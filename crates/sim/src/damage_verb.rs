@@ -1,4 +1,4 @@
-//! The verb `damage`: the table of "Protocol-Aware Recovery" (FAST 2018).
+//! The subcommand `damage`: reproduces the table of log damage patterns from "Protocol-Aware Recovery" (FAST 2018).
 
 use std::process::ExitCode;
 
@@ -7,7 +7,7 @@ use quorate_sim::damage_table::{self, PATTERNS};
 
 use crate::stopwatch;
 
-/// Runs all patterns, or each Nth, and prints what became of them.
+/// Runs all damage patterns, or every Nth, and prints the results as a table.
 pub(crate) fn damage(words: &[&str]) -> ExitCode {
     let every = match words {
         [] => 1,

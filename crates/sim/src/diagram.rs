@@ -1,5 +1,5 @@
-//! What the nodes did at the end of a run, as a drawing: a column for each node, a row for each message, and between them what became
-//! of the nodes. It keeps the newest steps only; the trace has all of them.
+//! A sequence diagram of the end of a run: a column for each node, and a row for each message or change of state. The diagram keeps
+//! only the newest steps; the trace has the earlier steps too.
 
 use std::collections::VecDeque;
 
@@ -7,34 +7,34 @@ use quorate_core::types::NodeId;
 
 use crate::network::Arrivals;
 
-/// Something to be drawn.
+/// One row of the sequence diagram.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A message leaves.
+    /// A node sends a message.
     Message {
         from: NodeId,
         to: NodeId,
         kind: &'static str,
         what: String,
-        /// When it arrives; more than once if it is repeated, never if it is lost.
+        /// The arrival times of the message: several if it is duplicated, none if it is lost.
         arrivals_us: Vec<u64>,
     },
-    /// Something happens to a node.
+    /// An event on one node, such as a write or a crash.
     Node { node: NodeId, what: String },
-    /// A client asks or is answered.
+    /// A client sends a request or receives a response.
     Client { what: String },
-    /// Something happens to the world.
+    /// An event that is drawn across all nodes, such as a fault.
     World { what: String },
 }
 
-/// The newest steps.
+/// A sequence diagram of the newest steps of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Diagram {
     steps: VecDeque<(u64, Step)>,
 }
 
 impl Diagram {
-    /// A message leaves.
+    /// Adds a row for a message that a node sends.
     pub fn message(
         &mut self,
         at_us: u64,
@@ -47,17 +47,17 @@ impl Diagram {
         self.push(at_us, Step::Message { from, to, kind, what, arrivals_us: arrivals.all().collect() });
     }
 
-    /// Something happens to a node.
+    /// Adds a row for an event on one node.
     pub fn node(&mut self, at_us: u64, node: NodeId, what: String) {
         self.push(at_us, Step::Node { node, what });
     }
 
-    /// A client asks or is answered.
+    /// Adds a row for a client's request or response.
     pub fn client(&mut self, at_us: u64, what: String) {
         self.push(at_us, Step::Client { what });
     }
 
-    /// Something happens to the world.
+    /// Adds a row across all nodes, for an event such as a fault.
     pub fn world(&mut self, at_us: u64, what: String) {
         self.push(at_us, Step::World { what });
     }
@@ -69,8 +69,7 @@ impl Diagram {
         self.steps.push_back((at_us, step));
     }
 
-    /// The newest steps in a cluster of so many nodes, as many rows as are wanted. Rounds of heartbeats that nothing interrupts
-    /// become one row.
+    /// Draws the newest `rows_max` rows for a cluster of `nodes` nodes. Long sequences of heartbeats are collapsed.
     pub fn draw(&self, nodes: usize, rows_max: usize) -> Vec<String> {
         let mut rows: Vec<String> = Vec::new();
         let mut quiet: Vec<String> = Vec::new();
@@ -90,7 +89,7 @@ impl Diagram {
     }
 }
 
-/// Puts rows of heartbeats behind the others; of many only the newest few.
+/// Moves the heartbeat rows in `quiet` to the end of `rows`. If there are many, a summary row replaces all but the newest.
 fn fold(quiet: &mut Vec<String>, rows: &mut Vec<String>, nodes: usize) {
     if quiet.len() > QUIET_ROWS_MAX {
         let folded = quiet.len() - QUIET_ROWS_MAX / 2;
@@ -112,7 +111,7 @@ fn head(nodes: usize) -> String {
     format!("{:TIME_WIDTH$}{names}", "")
 }
 
-/// A row on which nothing happens.
+/// An empty row: only the vertical line of each node.
 fn lines(nodes: usize) -> String {
     (1..=nodes).map(|_| format!("{:<COLUMN_WIDTH$}", "|")).collect()
 }
@@ -156,7 +155,7 @@ fn arrow(from: usize, to: usize, kind: &str, lost: bool, nodes: usize) -> String
     };
     let at = if from < to { right - 1 } else { left + 1 };
     row[at] = head;
-    // The label stands beside the sender.
+    // The label is drawn next to the sender.
     let label: Vec<char> = kind.chars().take(COLUMN_WIDTH - 4).collect();
     let begin = if from < to { from + 2 } else { from - 1 - label.len() };
     for (place, letter) in row[begin..begin + label.len()].iter_mut().zip(label) {
@@ -171,7 +170,7 @@ fn column(node: NodeId) -> usize {
 
 const COLUMN_WIDTH: usize = 22;
 const TIME_WIDTH: usize = 14;
-/// How many steps are remembered.
+/// The maximum number of steps that the diagram keeps.
 const STEPS_LEN_MAX: usize = 4_000;
-/// More heartbeats in a row than this are folded.
+/// The longest sequence of heartbeat rows that is drawn without being collapsed.
 const QUIET_ROWS_MAX: usize = 6;

@@ -165,7 +165,7 @@ impl SimDisk {
         let full: Vec<usize> =
             inodes.into_iter().filter(|inode| state.inodes[*inode].on_disk().len() > 0).collect();
         let Some(inode) = rng.pick(&full) else { return false };
-        // No reader looks at the zeros behind the last write, so the next byte that is not zero is damaged.
+        // No reader looks at the zeros after the last write, so the next byte that is not zero is damaged.
         let durable = state.inodes[*inode].on_disk();
         let from = below(rng, durable.len());
         let at = durable.next_not_zero(from).unwrap_or(from);
@@ -353,7 +353,7 @@ impl Disk for SimDisk {
         let state = self.0.borrow();
         state.check_running()?;
         let prefix = if name.is_empty() { String::new() } else { format!("{name}/") };
-        // Names are sorted, so those of a folder stand together.
+        // Names are sorted, so the files of one folder are adjacent.
         let from = state.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         let within = from.map_while(|(full, _)| full.strip_prefix(&prefix));
         Ok(within.filter(|rest| !rest.contains('/')).map(str::to_owned).collect())

@@ -13,7 +13,7 @@ pub(crate) struct Doubles(pub(crate) BTreeMap<NodeId, Connections>);
 /// The connections between the peers and the two processes of one node.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    /// The first life of the newer process. All lives with a lower number belong to the older process.
+    /// The start number (`Life::number`) with which the newer process began. Lower numbers belong to the older process.
     pub(crate) newer_from: u64,
     /// The peers that are connected with the newer process. All other peers are connected with the older one.
     pub(crate) moved: BTreeSet<NodeId>,
@@ -29,14 +29,14 @@ impl Doubles {
         self.0.is_empty()
     }
 
-    /// Whether `peer` is connected with this life of a node. True for every node with a single process.
+    /// Whether `peer` is connected with the process `life`. True for every node with a single process.
     pub(crate) fn is_linked(&self, life: Life, peer: NodeId) -> bool {
         self.0
             .get(&life.node)
             .is_none_or(|links| links.moved.contains(&peer) == (life.number >= links.newer_from))
     }
 
-    /// Whether this life of a node can reach `peer`. Cuts of the network are not considered. True for every node with a single process.
+    /// Whether the process `life` can reach `peer`. Cuts of the network are not considered. True for every node with a single process.
     pub(crate) fn reaches(&self, life: Life, peer: NodeId, now_us: u64) -> bool {
         self.0.get(&life.node).is_none_or(|links| {
             life.number < links.newer_from || now_us >= links.reached_us || !links.unreached.contains(&peer)

@@ -1,4 +1,4 @@
-//! How a run ended, in the words and exit codes that every verb of the simulator shares.
+//! The result of a run, with the messages and exit codes that all subcommands of the simulator share.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -6,14 +6,14 @@ use crate::check::{Violation, ViolationKind};
 use crate::words;
 use crate::world::{Report, World};
 
-/// What became of a run.
+/// The result of a simulation run.
 #[derive(Clone, Debug)]
 pub enum Ended {
     /// All rules held.
     Held(Report),
     /// A rule did not hold.
     Broken(Violation),
-    /// A part under test panicked, with these words.
+    /// The code under test panicked with this message.
     Panicked(String),
 }
 
@@ -30,7 +30,7 @@ impl Ended {
         }
     }
 
-    /// What a smaller run must break as well.
+    /// The name of the broken rule, or the panic message. Shrinking uses it to recognise the same failure.
     pub fn rule(&self) -> &str {
         match self {
             Ended::Held(_) => "",
@@ -39,7 +39,7 @@ impl Ended {
         }
     }
 
-    /// All of it, in words.
+    /// The full description of the run's result.
     pub fn story(&self) -> String {
         match self {
             Ended::Held(_) => "all rules held".into(),

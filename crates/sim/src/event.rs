@@ -7,7 +7,7 @@ use quorate_replica::effect::FetchPurpose;
 
 use crate::request::{ClientId, Request, Response};
 
-/// An event in the future. An event of a running node names the life of that node: after a crash the event is ignored.
+/// A scheduled event. An event of a running node names the node's current start (`Life`), so the event is ignored after a crash.
 #[derive(Debug)]
 pub enum Event {
     /// The alarm of a node's clock rings.
@@ -31,7 +31,7 @@ pub enum Event {
     },
     /// The request of a client arrives at a node.
     Request {
-        /// The node.
+        /// The node that receives the request.
         node: NodeId,
         /// The request. It is boxed because it is rare and the largest of all events.
         request: Box<Request>,
@@ -40,7 +40,7 @@ pub enum Event {
     Response(Response),
     /// The alarm of a client rings: the client has waited or paused for long enough.
     Wake {
-        /// The client.
+        /// The client to wake.
         client: ClientId,
         /// The number of the alarm. The client ignores all alarms but the newest.
         alarm: u64,
@@ -51,17 +51,17 @@ pub enum Event {
     Restart(NodeId),
     /// A node that has started connects to a peer. The peer accepts it, or tells it that it runs on an older copy of its disk.
     Handshake {
-        /// The life of the node that connects.
+        /// The node that connects, with the number of its start.
         from: Life,
-        /// The peer.
+        /// The peer that receives the connection.
         to: NodeId,
     },
     /// The disk of a node is replaced by an earlier copy of it.
     PutBack(NodeId),
     /// A node is cut off in both directions.
     Isolate(NodeId),
-    /// All links are joined, and the process of a node on an older copy of its disk is paused for a moment. So the node learns that its disk is an
-    /// older copy in the same turn in which `by` asks for its vote.
+    /// All links are restored, and the process of a node on an older copy of its disk is paused for a moment. So the node learns that
+    /// its disk is an older copy in the same turn in which `by` asks for its vote.
     WakeOlderCopy {
         /// The node on the older copy.
         node: NodeId,
@@ -81,11 +81,11 @@ pub enum Event {
     },
     /// An operator asks the leader to transfer its leadership to any other node.
     HandOver,
-    /// The next step of the present ambush.
+    /// The next step of the current ambush, a fault that isolates a leader with a lease.
     Ambush,
     /// The disk of a node has space again, and all faults that were due on it are cancelled.
     MendDisk(NodeId),
-    /// All links are joined again.
+    /// All network links are restored.
     Heal,
 }
 
@@ -94,7 +94,7 @@ pub enum Event {
 pub enum Work {
     /// The replica steps its inputs and carries out the effects.
     Turn,
-    /// The log worker writes the waiting writes.
+    /// The log worker writes the next batch from its queue.
     LogWrite,
     /// The sync of the log worker returns.
     LogSync,
@@ -122,7 +122,7 @@ pub enum Work {
     },
     /// A piece of a snapshot is read for a peer.
     ReadPiece {
-        /// The peer.
+        /// The peer that asked for the piece.
         to: NodeId,
         /// The last entry that the snapshot covers.
         last: EntryId,
@@ -136,11 +136,11 @@ pub enum Work {
 /// A request of the replica to read entries back from the log.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Fetch {
-    /// The reason.
+    /// Why the replica needs the entries.
     pub purpose: FetchPurpose,
-    /// The first index.
+    /// The index of the first entry to read.
     pub from: Index,
-    /// The last index at most.
+    /// The highest index to read.
     pub through: Index,
     /// The largest size of all entries together, in bytes.
     pub bytes_max: usize,
@@ -149,7 +149,7 @@ pub struct Fetch {
 /// One life of a node, from its start to its crash.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Life {
-    /// The node.
+    /// The id of the node.
     pub node: NodeId,
     /// The number of the start, from 1.
     pub number: u64,

@@ -1,4 +1,4 @@
-//! The verb `explore`: every state of a small cluster, counted and timed.
+//! The subcommand `explore`: checks every state of a small cluster, and prints the number of states and the time taken.
 
 use std::process::ExitCode;
 
@@ -45,7 +45,7 @@ pub(crate) fn explore(options: &[&str]) -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    // An assertion that fails in the core is told with the path to it, below.
+    // Silence the panic hook: a failed assertion in the core is printed later, with the steps that led to it.
     std::panic::set_hook(Box::new(|_| {}));
     println!("{bounds:?}");
     let watch = crate::stopwatch();

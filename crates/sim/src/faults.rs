@@ -1,5 +1,5 @@
-//! The faults of a run, their times and places: one after the other, drawn from the seed by the weights of the run's profile. Each fault
-//! has a number and chances of its own, so that leaving one out does not change the others.
+//! Injects the faults of a run. They are drawn from the seed, with the weights in the run's profile. Each fault has a number and its
+//! own random generator, so skipping one fault does not change the others.
 
 mod ambush;
 pub mod class;
@@ -30,19 +30,19 @@ use crate::scouts::Scouts;
 
 pub(crate) use self::ambush::expected as expected_of_ambushes;
 
-/// Draws faults and lets them happen.
+/// Chooses random faults and injects them.
 #[derive(Debug)]
 pub struct Faults {
     seed: u64,
-    /// When faults come.
+    /// The random generator for the times of the faults.
     times: Rng,
-    /// The chances of the fault that strikes now.
+    /// The random generator of the current fault.
     rng: Rng,
-    /// How many faults have come.
+    /// The number of faults so far, including skipped faults.
     number: u64,
-    /// The faults that strike; all, if none are named.
+    /// The numbers of the faults to inject. `None`: all faults.
     only: Option<BTreeSet<u64>>,
-    /// The ambush that is under way.
+    /// The ambush in progress, a fault of several steps that isolates a leader with a lease.
     ambush: Option<Ambush>,
     scouts: Scouts,
 }
@@ -54,18 +54,18 @@ impl Faults {
         Faults { seed, rng: times.clone(), times, number: 0, only, ambush: None, scouts: Scouts::default() }
     }
 
-    /// How many faults have come, those that were left out included.
+    /// The number of faults so far, including skipped faults.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// The faults that have struck, by number.
+    /// The numbers of the faults that were injected so far.
     pub fn struck(&self) -> Vec<u64> {
         let strikes = |number: &u64| self.only.as_ref().is_none_or(|only| only.contains(number));
         (1..=self.number).filter(strikes).collect()
     }
 
-    /// Sets the time of the next fault, if any class is on.
+    /// Schedules the next fault, if any class of fault is enabled.
     pub fn schedule(&mut self, scene: &mut Scene) {
         if scene.profile.faults.weights.iter().any(|weight| *weight > 0) {
             let pause_us = 1 + self.times.exponential(scene.profile.faults.pause_us);
@@ -73,7 +73,7 @@ impl Faults {
         }
     }
 
-    /// Lets one fault happen, and sets the time of the next. False if it was left out.
+    /// Injects one fault and schedules the next. Returns false if the fault was skipped.
     pub fn strike(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) -> bool {
         self.schedule(scene);
         self.number += 1;
@@ -90,7 +90,7 @@ impl Faults {
         if self.act(scene, members, class, anyone, target) {
             scene.count(class.name());
         }
-        // Cuts last as long as nothing heals them; a short life leaves room for the next one. An ambush has an end of its own.
+        // Links stay cut until they are healed, so half of the faults schedule a `Heal` event. An ambush heals the links itself.
         if class != Class::Ambush && self.rng.chance(500) {
             let lasts_us = 1 + self.rng.exponential(scene.profile.faults.pause_us);
             scene.after(lasts_us, Event::Heal);
@@ -98,7 +98,7 @@ impl Faults {
         true
     }
 
-    /// An ambush begins, if a leader has a lease and none is under way.
+    /// Starts an ambush, a fault that isolates a leader with a lease, unless one is in progress. Returns whether it started.
     fn lie_in_wait(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) -> bool {
         let is_free = self.ambush.is_none();
         if is_free {
@@ -107,7 +107,7 @@ impl Faults {
         is_free && self.ambush.is_some()
     }
 
-    /// The ambush that is under way goes on.
+    /// Runs the next step of the current ambush, a fault that isolates a leader with a lease.
     pub(crate) fn on_ambush(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
         if let Some(ambush) = &mut self.ambush
             && !ambush.go_on(scene, members, &mut self.scouts)
@@ -116,15 +116,15 @@ impl Faults {
         }
     }
 
-    /// A node answers what an ambush has asked it.
+    /// Handles a node's response to a read or write that a fault has sent.
     ///
     /// # Errors
-    /// When the answer is older than a state that was known before the question.
+    /// When a read returns an older state than was known before the read began.
     pub(crate) fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
         self.scouts.on_response(scene, response)
     }
 
-    /// True if the fault could strike a node.
+    /// Injects a fault of the given class. Returns false if the fault is not possible now.
     fn act(
         &mut self,
         scene: &mut Scene,
@@ -168,7 +168,7 @@ impl Faults {
             | Class::LargeLost
             | Class::LargeLostOfLeader => self.act_on_links(scene, class, anyone, target),
             Class::Pause | Class::Suspend | Class::DiskStall | Class::SlowDisk => {
-                // Only a leader that wakes up among earlier answers can deceive itself.
+                // Prefer the leader: when it resumes, old responses in its inbox can make it believe that it still leads.
                 let node = if self.rng.chance(500) { target } else { anyone };
                 self.delay(scene, members, class, node)
             }
@@ -198,7 +198,7 @@ impl Faults {
                 let asked = if self.rng.chance(500) { target } else { anyone };
                 let Some(member) = members.get_mut(&asked) else { return false };
                 let struck = member.on_cluster(scene, ClusterRequest::Transfer { to });
-                // A leader that cannot hear its successor would answer by its lease, if it kept it.
+                // Cut the incoming links: a leader that wrongly kept its lease would not hear its successor, and would serve stale reads.
                 if scene.profile.limits.leases.drift_percent > 0 && self.rng.chance(500) {
                     isolate(scene, asked, false, true);
                 }
@@ -207,8 +207,8 @@ impl Faults {
         }
     }
 
-    /// The disk of a node is copied. A while later the copy is put back, or a second process starts on it. Only one node at a time may lack something,
-    /// and of three or more.
+    /// Copies the disk of a node. Later the copy replaces the disk, or a second process starts on it. This fault needs at least three
+    /// nodes, all with intact disks.
     fn copy_disk(
         &mut self,
         scene: &mut Scene,
@@ -221,7 +221,7 @@ impl Faults {
         if early || !sound || scene.members_change || scene.nodes.len() < 3 {
             return false;
         }
-        // The copy that can do most harm holds entries of a leader that was replaced, where others are committed later.
+        // Prefer a node in an old term: its copy may hold entries of a former leader, at indices where other entries are committed later.
         let term_of = |member: &Member| member.status().map(|status| status.term);
         let newest = members.values().filter_map(term_of).max();
         let replaced = members.iter().find(|(_, member)| member.is_running() && term_of(member) < newest);
@@ -230,13 +230,13 @@ impl Faults {
         member.copy_disk(Rng::new(self.rng.next_u64()));
         let after_us = self.rng.between(SECOND_US / 20, 4 * SECOND_US);
         if self.rng.chance(500) {
-            // Its peers meet a later start than the copy knows.
+            // Restart the node, so that its peers see a later start than the copy has recorded.
             scene.after(after_us / 2, Event::Flap(node));
         }
         let is_second = class == Class::SecondProcess;
         scene.after(after_us, if is_second { Event::StartCopy(node) } else { Event::PutBack(node) });
         if !is_second && self.rng.chance(300) {
-            // It is cut off until it need not wait for its peers any more.
+            // Isolate the restored node until its wait for its peers after the start has timed out.
             let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
             scene.after(after_us, Event::Isolate(node));
             let back_us = after_us + self.rng.between(timeout_us, 4 * timeout_us) + SECOND_US / 5;
@@ -245,7 +245,7 @@ impl Faults {
         true
     }
 
-    /// An operator asks some node for other members. A node that is added begins with an empty log, at about the same time.
+    /// An operator asks a node for a membership change. An added node starts at about the same time, with an empty log.
     fn change_members(
         &mut self,
         scene: &mut Scene,
@@ -322,15 +322,15 @@ impl Faults {
         true
     }
 
-    /// A node is down for five to twelve of the longest election timeouts. In a calm run it is a follower, and no other node is down; often an
-    /// operator moves the leadership soon after the return, as in a rolling restart.
+    /// Stops a node for five to twelve of the longest election timeouts. In a calm run (a run without other faults) only one follower
+    /// is down at a time, and an operator often transfers the leadership soon after its return, as in a rolling restart.
     fn send_away(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, node: NodeId) -> bool {
         let calm = scene.profile.calm;
         let all_run = members.values().all(Member::is_running) && members.values().any(Member::leads);
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
         // A successor that dies during a transfer costs an election timeout, as the death of a leader does.
         let hands_over = scene.checks.calm.hands_over(scene.now_us, scene.checks.leaders(), timeout_us);
-        // Without this node the leader needs all others.
+        // While the node is down, the leader may need all other nodes for a quorum, so none of them may lag.
         let committed = scene.checks.committed().0;
         let lags = scene.network.is_limited()
             || members.keys().any(|node| scene.checks.applied(*node).0 + CALM_LAG_MAX < committed);
@@ -342,7 +342,7 @@ impl Faults {
         let away_us = self.rng.between(10, 24) * timeout_us;
         scene.after(away_us, Event::Restart(node));
         if calm && self.rng.chance(300) {
-            // It answers heartbeats and gets no entries for a while after its return.
+            // For a while after its restart, the node answers heartbeats but receives no entries.
             scene.network.limit_len_to(node, LARGE_BYTES);
             scene.after(away_us + self.rng.between(8, 12) * timeout_us, Event::Heal);
         }
@@ -398,12 +398,12 @@ impl Faults {
         scene.nodes.len() > 1
     }
 
-    /// What the others say reaches the leader late. Either it is not heard any more and another is elected, while it still gets
-    /// answers to what it said before; or the leadership goes around, and comes back to it before the answers do.
+    /// Delays all messages to the leader. Then either the leader's messages are lost and another node is elected, while old responses
+    /// still reach the old leader; or the leadership changes several times and returns to the leader before the responses arrive.
     fn make_answers_late(&mut self, scene: &mut Scene, anyone: NodeId, leader: NodeId) {
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
         let comes_back = self.rng.chance(500);
-        // A leader that gets no answer for an election timeout gives up.
+        // A leader that gets no answer for an election timeout steps down.
         let extra_us = if comes_back {
             self.rng.between(timeout_us / 2, 3 * timeout_us)
         } else {
@@ -424,8 +424,8 @@ impl Faults {
         scene.after(extra_us, Event::Overthrow { by: leader, unheard: None });
     }
 
-    /// The leader is cut off with more entries than the others commit until it is heard again: the snapshot that it is offered then ends within
-    /// its own log, at an entry of another term.
+    /// Isolates the leader and lets it append more entries than the other nodes commit meanwhile. The snapshot that it is offered
+    /// later ends at an index within its own log, but with a different term.
     fn grow_foreign_log(
         &mut self,
         scene: &mut Scene,
@@ -454,7 +454,7 @@ impl Faults {
         true
     }
 
-    /// Two groups, chosen node by node. With a bridge, one node hears and is heard by both.
+    /// Splits the nodes into two random groups. With `Class::Bridge`, one node stays connected to both groups.
     fn partition(&mut self, scene: &mut Scene, class: Class) {
         let mut nodes = scene.nodes.clone();
         if class == Class::Bridge {
@@ -533,8 +533,8 @@ impl Faults {
         node: NodeId,
     ) -> bool {
         let early = scene.now_us < scene.profile.faults.damage_from_us;
-        // The limit of damage is counted by the first members: with others the count would be another one.
-        // While a node gets back what it has lost, the copies on other nodes must stay.
+        // The limit on damaged disks is based on the initial members, so no disk is damaged after a membership change. No disk is
+        // damaged during a repair either, because the repair needs the copies on the other nodes.
         let repairing = members.values().any(|member| member.store() == Store::Repairing);
         if class.damages() && (early || repairing || scene.members_change || !may_damage(members, node)) {
             return false;
@@ -568,7 +568,7 @@ impl Faults {
                 member.note_damage(Store::Lied);
                 disk.inject(Fault::SyncLie, self.rng.below(10));
             }
-            // A peer that never met the old store could not tell it from the new one: it trusts the first that it meets.
+            // Wipe a node only if all peers know its old incarnation: a peer trusts the first incarnation that it sees.
             _ if known + 1 == scene.nodes.len() => {
                 member.wipe(scene, Rng::new(self.rng.next_u64()));
                 scene.after(self.rng.below(SECOND_US), Event::Restart(node));
@@ -579,14 +579,14 @@ impl Faults {
     }
 }
 
-/// Whether damage to this node leaves more than half of the nodes whole.
+/// Whether more than half of the nodes still have intact disks if `node` is damaged.
 fn may_damage(members: &BTreeMap<NodeId, Member>, node: NodeId) -> bool {
     let damaged =
         members.iter().filter(|(other, member)| **other != node && member.store() != Store::Sound).count();
     2 * (damaged + 1) < members.len()
 }
 
-/// Cuts every directed link that is not to be kept.
+/// Cuts every directed link for which `keep` returns false.
 pub(crate) fn keep_links(scene: &mut Scene, keep: impl Fn(NodeId, NodeId) -> bool) {
     for from in scene.nodes.clone() {
         for to in scene.nodes.clone() {
@@ -597,14 +597,14 @@ pub(crate) fn keep_links(scene: &mut Scene, keep: impl Fn(NodeId, NodeId) -> boo
     }
 }
 
-/// How far a wall clock may jump from the truth: by minutes, by about the day for which a key is remembered, or by a year.
+/// The maximum sizes of a wall clock jump: an hour, a little more than a day, or a year.
 const WALL_JUMPS_MS: [u64; 3] = [HOUR_MS, 26 * HOUR_MS, 365 * 24 * HOUR_MS];
 const HOUR_MS: u64 = 3_600_000;
 
-/// What passes a path that loses large messages: heartbeats and votes, but no entry with a command.
+/// The size limit of a link that drops large messages. Heartbeats and votes pass, entries with commands do not.
 const LARGE_BYTES: usize = 100;
 
-/// How many nodes there are at most, those that were removed included.
+/// The maximum number of nodes in a run, including removed nodes.
 const NODES_MAX: usize = 9;
-/// How many committed entries a node may lack in a calm run when another one goes away.
+/// In a calm run (a run without other faults), a node is stopped only if no node lags by more than this number of committed entries.
 const CALM_LAG_MAX: u64 = 100;

@@ -1,5 +1,5 @@
-//! A user's own machine as a guest of the simulator. Its types are hidden here, so that nothing below this file has a type
-//! parameter: commands, replies and states are bytes, and a run without a guest pays one comparison for each command.
+//! Runs a user's state machine (the guest) in the simulator. Commands, replies and states become bytes here, so the rest of the
+//! simulator needs no type parameter. A run without a guest pays one comparison for each command.
 
 use std::fmt;
 use std::io;
@@ -12,74 +12,74 @@ use quorate_replica::state_machine::Context;
 use crate::rng::{HASH_START, Rng, hash_bytes};
 use crate::words;
 
-/// What the user gave: how to make his machine, and what to ask of it.
+/// The functions that create a user's state machine, generate its commands, and format commands and replies.
 #[derive(Clone)]
 pub(crate) struct Invitation {
-    /// Makes his machine.
+    /// Creates an instance of the user's state machine.
     pub(crate) machine: Arc<MakeMachine>,
     /// Draws the next command of a client.
     pub(crate) command: Arc<dyn Fn(&mut Rng) -> Bytes + Send + Sync>,
-    /// A command in words.
+    /// Formats an encoded command as text.
     pub(crate) show_command: fn(&Bytes) -> String,
-    /// A reply in words.
+    /// Formats an encoded reply as text.
     pub(crate) show_reply: fn(&Bytes) -> String,
 }
 
 /// Makes a fresh state machine, or restores one from a snapshot.
 pub(crate) type MakeMachine = dyn Fn(Option<&[u8]>) -> io::Result<Machine> + Send + Sync;
 
-/// A machine that is asked in bytes.
+/// A user's state machine, as a function that applies an encoded command.
 pub(crate) type Machine = Box<dyn FnMut(&Context, &Bytes) -> Done + Send>;
 
-/// What came of one command.
+/// The result of applying one command to the user's state machine.
 pub(crate) struct Done {
-    /// The reply.
+    /// The encoded reply to the command.
     pub(crate) reply: Bytes,
-    /// The snapshot of the state after it.
+    /// The snapshot of the state after the command.
     pub(crate) snapshot: Bytes,
-    /// By what the state is compared: the snapshot, or what the user's closure says.
+    /// The bytes by which states are compared: the snapshot, or the output of the user's `state` closure.
     pub(crate) state: Bytes,
-    /// A rule that this machine broke by itself.
+    /// A rule that the state machine broke at this command, such as the user's invariant.
     pub(crate) broken: Option<Broken>,
 }
 
-/// A rule that one machine breaks by itself, without a second one to compare it with.
+/// A broken rule that is detected on a single state machine, without a comparison between nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct Broken {
     pub(crate) rule: &'static str,
     pub(crate) what: String,
 }
 
-/// One machine, on a node or beside them all.
+/// One instance of the user's state machine. It runs on a node, or replays the log for the final check.
 pub(crate) struct Guest {
     invitation: Invitation,
-    /// Where it runs, for the message of a panic.
+    /// Where the state machine runs, for example a node's name. Used in panic messages.
     place: String,
     machine: Machine,
     /// The snapshot after the last command; none before the first.
     snapshot: Option<Bytes>,
-    /// What came of each command, for the comparison between nodes.
+    /// The result of each applied command, for the comparison between nodes.
     told: Vec<Told>,
 }
 
-/// What a guest said to a command, and how it looked afterwards.
+/// The record of one command on the user's state machine: the reply, and the state afterwards.
 #[derive(Clone, Debug)]
 pub(crate) struct Told {
-    /// The entry.
+    /// The context of the log entry that carried the command.
     pub(crate) context: Context,
-    /// The command.
+    /// The encoded command.
     pub(crate) command: Bytes,
-    /// The reply.
+    /// The encoded reply to the command.
     pub(crate) reply: Bytes,
-    /// The hash of the state after it.
+    /// The hash of the state after the command.
     pub(crate) state_hash: u64,
-    /// The beginning of the state after it.
+    /// The first bytes of the state after the command, for failure messages.
     pub(crate) state_shown: Bytes,
-    /// A rule that it broke by itself.
+    /// A rule that the state machine broke at this command, such as the user's invariant.
     pub(crate) broken: Option<Broken>,
 }
 
-/// What one client asks of the guests. Chance of its own, so that a guest changes nothing else in a run.
+/// Generates one client's commands for the user's state machine. It has its own random generator, so other random choices stay the same.
 #[derive(Clone, Debug)]
 pub(crate) struct Wishes {
     pub(crate) invitation: Invitation,
@@ -94,16 +94,16 @@ impl Wishes {
 }
 
 impl Guest {
-    /// A fresh machine.
+    /// Creates the user's state machine in its initial state.
     pub(crate) fn new(invitation: Invitation, place: String) -> Guest {
         let machine = (invitation.machine)(None).expect("only a snapshot can fail to be read");
         Guest { invitation, place, machine, snapshot: None, told: Vec::new() }
     }
 
-    /// Applies a command; the reply.
+    /// Applies a command and returns the reply.
     ///
     /// # Panics
-    /// If the machine panics: with its words, and where it was.
+    /// If the state machine panics. The node, the entry and the command are added to the panic message.
     pub(crate) fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes {
         let done = catch_unwind(AssertUnwindSafe(|| (self.machine)(context, command)));
         let Done { reply, snapshot, state, broken } = done.unwrap_or_else(|panic| {
@@ -125,7 +125,7 @@ impl Guest {
         reply
     }
 
-    /// What came of each command from the `from`-th on.
+    /// The results of the applied commands, starting at position `from`.
     pub(crate) fn told_from(&self, from: usize) -> &[Told] {
         self.told.get(from..).unwrap_or(&[])
     }
@@ -140,10 +140,10 @@ impl Guest {
         self.snapshot.as_ref()
     }
 
-    /// Goes on as a machine that is restored from this snapshot; from none, as a fresh one.
+    /// Restores the state machine from `snapshot`. `None` resets it to its initial state.
     ///
     /// # Errors
-    /// When the machine does not take it.
+    /// When the state machine cannot read the snapshot.
     pub(crate) fn restore(&mut self, snapshot: Option<Bytes>) -> io::Result<()> {
         self.machine = (self.invitation.machine)(snapshot.as_deref())?;
         self.snapshot = snapshot;

@@ -1,4 +1,4 @@
-//! How the faults of a run end: either all is healed, or only a quorum, and the rest stays broken for good, each node in its own way.
+//! Ends the faults of a run. Either all nodes are healed, or only a quorum, and each remaining node keeps a permanent fault.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,22 @@ use crate::member::{Member, Store};
 use crate::rng::Rng;
 use crate::scene::Scene;
 
-/// In which way a node stays broken for good.
+/// The permanent fault of a node that is not healed.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Broken {
-    /// It does not run.
+    /// The node is down.
     Dead,
-    /// It runs and is cut off in both directions.
+    /// The node runs, but can neither send nor receive messages.
     CutOff,
-    /// It is heard and hears nothing: it stands for election again and again.
+    /// The node can send but not receive messages, so it stands for election again and again.
     Deaf,
-    /// It hears and is not heard.
+    /// The node can receive but not send messages.
     Mute,
-    /// Its process does nothing more.
+    /// The node's process is paused for ever.
     Frozen,
-    /// Its disk does nothing more, while its process goes on.
+    /// The node's disk hangs, while its process keeps running.
     Stuck,
-    /// Its disk has no room for anything new.
+    /// The node's disk is full.
     Full,
 }
 
@@ -46,10 +46,10 @@ impl Broken {
     }
 }
 
-/// Ends all faults. What it returns is the core: the nodes that are whole from now on, a quorum at least.
+/// Ends the fault phase. Returns the nodes that are healthy from now on, which are at least a quorum.
 ///
 /// # Errors
-/// When a node of the core does not start from what its disk holds.
+/// When a healed node cannot start from its disk.
 pub(crate) fn heal(
     scene: &mut Scene,
     members: &mut BTreeMap<NodeId, Member>,
@@ -61,8 +61,8 @@ pub(crate) fn heal(
     let mut core: Vec<NodeId> =
         members.iter().filter(|(_, member)| comes_back(member)).map(|(node, _)| *node).collect();
     assert!(core.len() >= quorum, "damage leaves a quorum of sound disks");
-    // With members that change, a node that is broken for good might be needed just then.
-    // And the only copy of lost entries may be on any other node.
+    // Heal all nodes after a membership change, because the quorum might need any of them. Also heal all nodes during a repair,
+    // because any of them may hold the only copy of a lost entry.
     let repairing = members.values().any(|member| member.store() == Store::Repairing);
     let all = rng.chance(500) || scene.members_change || repairing;
     while !all && core.len() > quorum {
@@ -98,7 +98,7 @@ fn leave(scene: &mut Scene, node: NodeId, member: &mut Member, broken: Broken) {
     }
 }
 
-/// Cuts what the node sends, what it hears, or both.
+/// Cuts the outgoing links of a node, its incoming links, or both.
 pub(crate) fn isolate(scene: &mut Scene, node: NodeId, outward: bool, inward: bool) {
     for other in scene.nodes.clone() {
         if other == node {
@@ -113,5 +113,5 @@ pub(crate) fn isolate(scene: &mut Scene, node: NodeId, outward: bool, inward: bo
     }
 }
 
-/// Later than any run ends.
+/// A time after the end of every run, in microseconds.
 const FOR_EVER_US: u64 = u64::MAX / 2;

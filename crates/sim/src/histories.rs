@@ -1,4 +1,4 @@
-//! The command `linearizable`: how long the judge of histories takes for large ones, honest and forged.
+//! The subcommand `linearizable`: measures the speed of the linearizability checker on large histories, valid and forged.
 
 use std::process::ExitCode;
 
@@ -7,8 +7,7 @@ use quorate_sim::check::linearizable::random::{self, Shape};
 use quorate_sim::check::linearizable::search::{Verdict, judge};
 use quorate_sim::rng::Rng;
 
-/// Judges an honest history and one with a forged answer for each of the first ten seeds from `from` on. `watch` tells
-/// milliseconds.
+/// Checks a valid history and a history with a forged answer for each of ten seeds, starting at `from`. `watch` returns elapsed milliseconds.
 pub(crate) fn judge_large(shape: Shape, from: u64, watch: impl Fn() -> u64) -> ExitCode {
     println!("{shape:?}");
     let (mut slowest, mut wrong, mut undecided) = (0, 0, 0);
@@ -20,7 +19,7 @@ pub(crate) fn judge_large(shape: Shape, from: u64, watch: impl Fn() -> u64) -> E
         wrong += u64::from(matches!(honest, Verdict::Broken { .. }));
         undecided += u64::from(matches!(honest, Verdict::Undecided { .. }));
         random::forge(&mut rng, &mut history);
-        // A forged answer may be possible too, so its verdict is shown and not judged; its time is.
+        // A forged history may still be linearizable, so any verdict is accepted and only the time counts.
         slowest = slowest.max(timed(&history, &watch).1);
     }
     println!("{} histories, the slowest took {slowest} ms", 2 * SEEDS);
@@ -48,5 +47,5 @@ fn timed(history: &History, watch: &impl Fn() -> u64) -> (Verdict, u64) {
 
 const SEEDS: u64 = 10;
 
-/// The deadline of each object.
+/// The maximum number of steps of the linearizability search, for each object.
 const STEPS_MAX: u64 = 10_000_000;

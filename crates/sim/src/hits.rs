@@ -1,4 +1,4 @@
-//! The classes of fault and what each must have caused: a simulator that never hits a class proves nothing about it.
+//! Coverage: the faults and their effects that must occur over many runs. The simulator proves nothing about a fault that never occurs.
 
 use crate::disk::{Fault, SimDisk};
 use crate::faults::class::CLASSES;
@@ -14,12 +14,12 @@ pub fn expected() -> Vec<&'static str> {
     faults.chain(drawn).chain(CONSEQUENCES).chain(disk).chain(expected_of_ambushes()).collect()
 }
 
-/// What the disk did wrong, counted by itself.
+/// The fault counters of a simulated disk, with their names.
 pub(crate) fn of_disk(disk: &SimDisk) -> impl Iterator<Item = (&'static str, u64)> {
     DISK_FAULTS.into_iter().map(|(fault, name)| (name, disk.count(fault)))
 }
 
-/// What the network did wrong, counted by itself.
+/// The counters of the simulated network, with their names.
 pub(crate) fn of_network(network: NetworkCounters) -> [(&'static str, u64); 9] {
     [
         ("message lost", network.lost),
@@ -34,7 +34,7 @@ pub(crate) fn of_network(network: NetworkCounters) -> [(&'static str, u64); 9] {
     ]
 }
 
-/// What the disk counts, and the name here.
+/// The disk faults that are counted, each with the name of its counter.
 const DISK_FAULTS: [(Fault, &str); 9] = [
     (Fault::WriteError, "disk: write failed"),
     (Fault::SyncError, "disk: sync failed, page called clean"),
@@ -47,7 +47,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
     (Fault::SyncLie, "disk: write lost"),
 ];
 
-/// What faults that last for a run, or that wait for their moment, must have caused.
+/// The counter names of the effects that faults must cause at least once over many runs.
 const CONSEQUENCES: [&str; 77] = [
     "two processes of one node",
     "older of two processes stopped",

@@ -1,5 +1,5 @@
-//! The state machine of a simulated node: the ledger of the built-in workload, and beside it the machine of a user if there is
-//! one. What travels for the guest stands in front of what travels for the ledger; without a guest the bytes are the ledger's own.
+//! The state machine of a simulated node: the built-in test state machine (the ledger), and optionally a user's state machine (the
+//! guest). In commands and replies, the guest's bytes come first. Without a guest there are only the ledger's bytes.
 
 use std::io::{self, Read};
 
@@ -10,13 +10,13 @@ use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, Stat
 use crate::guest::{Guest, Invitation};
 use crate::ledger::{Append, Appended, Ledger};
 
-/// The ledger and its guest.
+/// The built-in test state machine (`Ledger`), combined with the user's state machine if there is one.
 pub(crate) struct Host {
     ledger: Ledger,
     guest: Option<Guest>,
 }
 
-/// A command or a reply of the ledger, with the guest's beside it.
+/// A command or reply of the built-in state machine (the ledger), together with that of the user's state machine (the guest).
 ///
 /// ```text
 /// ┌────────────┬──────────────┬─────────────┬──────────────┐
@@ -25,14 +25,14 @@ pub(crate) struct Host {
 /// ```
 #[derive(Debug)]
 pub(crate) struct Carried<T: Codec> {
-    /// The ledger's.
+    /// The command or reply of the built-in state machine.
     pub(crate) own: T,
-    /// The guest's.
+    /// The encoded command or reply of the user's state machine, if there is one.
     pub(crate) guest: Option<Bytes>,
 }
 
 impl Host {
-    /// Nothing has been applied.
+    /// The state machine of a node that has applied nothing yet.
     pub(crate) fn new(node: NodeId, invitation: Option<&Invitation>) -> Host {
         let guest = invitation.map(|invitation| Guest::new(invitation.clone(), node.to_string()));
         Host { ledger: Ledger::default(), guest }
@@ -71,7 +71,7 @@ impl StateMachine for Host {
         let guest = self.guest.as_ref().and_then(Guest::snapshot).cloned();
         let ledger = self.ledger.snapshot(level);
         Box::new(move |out| {
-            // One more than its length, so that no snapshot and an empty one differ.
+            // Write the length plus one, so that 0 means no snapshot and 1 means an empty snapshot.
             let len = guest.as_ref().map_or(0, |guest| guest.len() as u64 + 1);
             out.write_all(&len.to_le_bytes())?;
             out.write_all(&guest.unwrap_or_default())?;
@@ -114,5 +114,5 @@ impl<T: Codec> Codec for Carried<T> {
     }
 }
 
-/// What no command and no reply of the ledger begins with: neither a client nor a term is that large.
+/// The prefix of a part for the user's state machine. A `Ledger` command or reply begins with a client id or a term, never with this value.
 const MARK: u64 = u64::MAX;

@@ -7,15 +7,14 @@ use crate::rng::Rng;
 /// A file of the simulated disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inode {
-    /// What reads see.
+    /// The content that reads return, including unsynced changes.
     current: Contents,
     /// Changes that are not on the disk yet, in order, each with the replaced data.
     pending: Vec<(Change, Replaced)>,
-    /// The durable content, if it is kept apart. Nearly always it is the content that reads see without the pending changes, and each byte is kept
-    /// once.
+    /// The durable content, if it is stored separately. Usually `None`, to save memory: then it is `current` with the pending changes undone.
     durable: Option<Contents>,
-    /// Whether changes were forgotten that `current` still shows: then a sync does not make the two equal. Invariant: only where
-    /// `durable` is kept apart.
+    /// Whether a faulty sync dropped changes that `current` still shows. Later syncs do not make them durable. Invariant: true only if
+    /// `durable` is set.
     forgot: bool,
 }
 
@@ -24,55 +23,55 @@ pub(crate) struct Inode {
 pub(crate) enum Change {
     /// Bytes were written.
     Write {
-        /// Where.
+        /// The offset of the write in the file.
         offset: usize,
-        /// What.
+        /// The written bytes.
         bytes: Vec<u8>,
     },
     /// The file was cut or extended to this length.
     Len(usize),
 }
 
-/// What becomes of an unsynced change at a crash.
+/// What happens to an unsynced change in a crash.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// Chance decides.
+    /// The change is kept, lost or torn at random.
     Chance,
-    /// It is kept.
+    /// The unsynced change survives the crash.
     Kept,
-    /// It is lost.
+    /// The unsynced change is lost.
     Lost,
 }
 
-/// The bytes of a file. Zeros at its end take no memory, because segments are made long and filled slowly.
+/// The bytes of a file. Zeros at its end take no memory, because segments are preallocated and filled slowly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
-    /// Invariant: at most `len` bytes; what follows them up to `len` is zero.
+    /// Invariant: at most `len` bytes. The rest of the file, up to `len`, is zeros.
     bytes: Vec<u8>,
     len: usize,
 }
 
-/// What stood in the place of a change: enough to undo it.
+/// The data that a change overwrote, kept to undo the change.
 #[derive(Clone, Debug)]
 struct Replaced {
-    /// Where the bytes stood.
+    /// The file offset of the overwritten bytes.
     offset: usize,
-    /// Those that were written before; zeros behind them are not kept.
+    /// The overwritten bytes, without the trailing zeros that take no memory.
     bytes: Vec<u8>,
-    /// How many bytes were kept of the file.
+    /// How many bytes of the file were stored in memory before the change.
     kept: usize,
-    /// How long the file was.
+    /// The length of the file before the change.
     len: usize,
 }
 
 impl Inode {
-    /// A file with these contents, durably.
+    /// Creates a file whose contents are already durable.
     pub(crate) fn durable(bytes: &[u8]) -> Inode {
         let current = Contents { bytes: bytes.to_vec(), len: bytes.len() };
         Inode { current, ..Inode::default() }
     }
 
-    /// What reads see.
+    /// The content that reads return, including unsynced changes.
     pub(crate) fn current(&self) -> &Contents {
         &self.current
     }
@@ -110,7 +109,7 @@ impl Inode {
         self.pending.clear();
     }
 
-    /// The changes are forgotten, although reads still show them.
+    /// Drops the unsynced changes, as a failed sync does: they never become durable, although reads still return them.
     pub(crate) fn forget(&mut self) {
         if !self.pending.is_empty() {
             self.keep_apart();
@@ -119,7 +118,7 @@ impl Inode {
         }
     }
 
-    /// The power goes.
+    /// Simulates a power loss: each unsynced change is kept, lost or torn.
     pub(crate) fn crash(&mut self, outcome: Outcome, rng: &mut Rng) {
         if let Some(durable) = self.durable.take() {
             self.current = durable;
@@ -148,7 +147,7 @@ impl Inode {
         self.forgot = false;
     }
 
-    /// A bit changes where it lies, and reads show it.
+    /// Bit rot: flips a bit, both on the disk and in the content that reads return.
     pub(crate) fn rot(&mut self, at: usize, bit: u8) {
         self.keep_apart();
         if let Some(durable) = &mut self.durable {
@@ -171,7 +170,7 @@ impl Contents {
         self.len
     }
 
-    /// Fills `buffer` with what stands from `from` on.
+    /// Fills `buffer` with the bytes starting at offset `from`.
     pub(crate) fn read(&self, from: usize, buffer: &mut [u8]) {
         assert!(from + buffer.len() <= self.len, "a read ends with the file");
         let written = self.bytes.get(from..).unwrap_or_default();
@@ -187,7 +186,7 @@ impl Contents {
         bytes
     }
 
-    /// The first place from `from` on where something else than zero stands.
+    /// The offset of the first non-zero byte at or after `from`.
     pub(crate) fn next_not_zero(&self, from: usize) -> Option<usize> {
         let written = self.bytes.get(from..)?;
         written.iter().position(|byte| *byte != 0).map(|skipped| from + skipped)
@@ -230,7 +229,7 @@ impl Contents {
         }
         if offset == self.bytes.len() {
             if self.bytes.len() + written.len() > self.bytes.capacity() {
-                // A segment is made long and filled slowly: it would grow a dozen times.
+                // A segment is preallocated and filled slowly. Reserve memory now to avoid many reallocations.
                 self.bytes.reserve(self.len.min(RESERVED_BYTES_MAX).saturating_sub(self.bytes.len()));
             }
             self.bytes.extend_from_slice(written);
@@ -246,7 +245,7 @@ impl Contents {
         self.bytes[at] ^= bit;
     }
 
-    /// Makes room in memory for all up to `end`.
+    /// Extends the bytes in memory with zeros up to the offset `end`.
     fn reach(&mut self, end: usize) {
         if self.bytes.len() < end {
             self.bytes.resize(end, 0);
@@ -255,7 +254,7 @@ impl Contents {
     }
 }
 
-/// The pieces of a write that lie in one sector each.
+/// Splits a write at sector boundaries. Returns each piece with its offset.
 pub(crate) fn sectors(offset: usize, bytes: &[u8]) -> Vec<(usize, &[u8])> {
     let mut pieces = Vec::new();
     let (mut at, mut rest) = (offset, bytes);
@@ -267,7 +266,7 @@ pub(crate) fn sectors(offset: usize, bytes: &[u8]) -> Vec<(usize, &[u8])> {
     pieces
 }
 
-/// For how much of a long file memory is taken at once, in bytes.
+/// The maximum memory that is reserved in advance for a preallocated file, in bytes.
 const RESERVED_BYTES_MAX: usize = 64 << 10;
-/// What a disk writes whole or not at all, in bytes.
+/// The sector size in bytes. A disk writes a sector completely or not at all.
 pub(crate) const SECTOR: usize = 512;

@@ -1,16 +1,16 @@
-//! The knobs of a profile: limits and lasting faults that a seed draws, each with its plain value. Knobs that a failing run does not need are
-//! turned back to plain, so that the remaining ones explain the failure.
+//! Knobs: the limits and fault rates that a seed chooses, each with a default (plain) value. Shrinking resets the knobs that a failing
+//! run does not need, so the remaining knobs explain the failure.
 
 use crate::profile::{Faults, Limits, Profile};
 
-/// A knob of the profile.
+/// A randomly chosen setting of a run that shrinking can reset to its default.
 #[derive(Copy, Clone, Debug)]
 pub struct Knob {
-    /// The name that options use.
+    /// The name of the setting in the option `--knobs`.
     pub name: &'static str,
-    /// Takes this knob from the second profile.
+    /// Copies this setting from the second profile into the first.
     take: fn(&mut Profile, &Profile),
-    /// Whether it stands alike in both.
+    /// Whether this setting has the same value in both profiles.
     same: fn(&Profile, &Profile) -> bool,
 }
 
@@ -20,20 +20,20 @@ impl Knob {
         KNOBS.into_iter().find(|knob| knob.name == name)
     }
 
-    /// Turns the knob to plain.
+    /// Resets this setting in `profile` to its default.
     pub fn reset(self, profile: &mut Profile) {
         let plain = plain(profile);
         (self.take)(profile, &plain);
         assert!((self.same)(profile, &plain), "a knob that was turned stands where it was turned to");
     }
 
-    /// Whether the knob stands otherwise than plain.
+    /// Whether this setting in `profile` differs from its default.
     pub fn is_turned(self, profile: &Profile) -> bool {
         !(self.same)(profile, &plain(profile))
     }
 }
 
-/// The same profile with every knob plain: ordinary limits, a sound network, true clocks, fast disks.
+/// A copy of `profile` with default settings: ordinary limits, a reliable network, accurate clocks, fast disks.
 fn plain(profile: &Profile) -> Profile {
     let faults = Faults {
         loss_per_mille: 0,
@@ -49,7 +49,7 @@ fn plain(profile: &Profile) -> Profile {
     Profile { limits: Limits::ordinary(), priorities: Vec::new(), faults, ..profile.clone() }
 }
 
-/// All knobs.
+/// All settings that shrinking can reset to their defaults.
 pub const KNOBS: [Knob; 26] = [
     Knob {
         name: "timing",

@@ -1,7 +1,6 @@
-//! The replicated state of the simulated workload. Each client appends values of its own that never repeat, so that a lost,
-//! repeated or invented write shows in the list itself; some clients move a declared machine with each value, so that the
-//! machine refuses what comes twice or too early. Every apply also goes into a running fingerprint, by which the nodes are
-//! compared at equal indices.
+//! The state machine of the simulated workload. Each client appends unique values to a list, so a lost, repeated or invented write is
+//! visible in the list. Some clients also send an event to a declared machine with each value; that machine rejects duplicate or early
+//! events. Every apply updates a running hash, by which the nodes are compared at equal indices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,7 +14,7 @@ use crate::check::jobs::{Observed, is_job};
 use crate::check::versions::VERSIONED;
 use crate::rng::{HASH_START, hash_bytes, hash_word};
 
-/// The lists of all clients.
+/// The built-in test state machine: a list of values for each client, declared machines, and timers.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     lists: BTreeMap<u32, Vec<u64>>,
@@ -26,31 +25,31 @@ pub struct Ledger {
     fingerprint: u64,
     /// The fingerprint after each applied command, for the comparison between nodes.
     fingerprints: Vec<(Index, u64)>,
-    /// What happened to the jobs.
+    /// A record of each job command and timeout, for the comparison with the model in `check/jobs.rs`.
     observed: Vec<Observed>,
-    /// Where replies are encoded for the fingerprint.
+    /// A reused buffer in which replies are encoded before they are hashed.
     scratch: Vec<u8>,
 }
 
-/// Appends a value to a client's list, and moves a declared machine if the client has one.
+/// A command that appends a value to a client's list. It may also carry a command for a declared machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
-    /// Whose list.
+    /// The client that owns the list, or `SHARED`.
     pub client: u32,
     /// A value that this client appends once only.
     pub value: u64,
-    /// What the client's declared machine is told.
+    /// An optional command for a declared machine, applied together with the append.
     pub command: Option<Command>,
 }
 
-/// Where the value went.
+/// The reply to an `Append`: the log entry, and the position of the value in the list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Appended {
     /// The entry that was applied.
     pub entry: EntryId,
-    /// The place in the list, from 0.
+    /// The position of the value in the list, from 0.
     pub position: u64,
-    /// What the client's declared machine said.
+    /// The reply of the declared machine, if the append carried a command for it.
     pub reply: Option<Reply>,
 }
 
@@ -58,7 +57,7 @@ impl Default for Ledger {
     fn default() -> Ledger {
         Ledger {
             lists: BTreeMap::new(),
-            // So small that events make room for others in most runs.
+            // The event feed is so small that old events are evicted in most runs.
             registry: Registry::with_limits(Limits { feed_bytes_max: 20_000, ..Limits::default() }),
             timers: BTreeSet::new(),
             last: EntryId::ZERO,
@@ -91,22 +90,22 @@ impl Ledger {
         self.last
     }
 
-    /// What stands for all that was applied.
+    /// The running hash of all applied commands.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// How much was observed of the jobs.
+    /// The number of recorded job commands and timeouts.
     pub fn observed_len(&self) -> usize {
         self.observed.len()
     }
 
-    /// The observations from the `from`-th one on.
+    /// The recorded job commands and timeouts, starting at position `from`.
     pub fn observed_from(&self, from: usize) -> &[Observed] {
         self.observed.get(from..).unwrap_or(&[])
     }
 
-    /// Some values set a timer, a short or a long one.
+    /// Sets a timer for some of the appended values. The hash of the value selects them, and the delay.
     fn set_timer(&mut self, now_ms: u64, value: u64) {
         let drawn = hash_word(HASH_START, value);
         if drawn.is_multiple_of(TIMER_EVERY) {
@@ -140,14 +139,14 @@ impl StateMachine for Ledger {
             context.timestamp_ms,
             u64::from(command.client),
             command.value,
-            // What a release does otherwise from a level on: a binary that goes by what it understands itself would differ.
+            // Simulates behaviour that depends on the feature level: a binary that used its own level instead of the cluster's would diverge.
             u64::from(context.level),
         ];
         self.fingerprint = words.into_iter().fold(self.fingerprint, hash_word);
         let list = self.lists.entry(command.client).or_default();
         let position = list.len() as u64;
         list.push(command.value);
-        // The levels of the simulated releases are about the ledger. Its machines are always of the newest one.
+        // The simulated feature levels apply only to the ledger. The declared machines always run at their newest level.
         let newest = Context { level: self.registry.feature_level_max(), ..context.clone() };
         let job = command.command.as_ref().filter(|command| is_job(command)).cloned();
         let reply = command.command.map(|command| self.registry.apply(&newest, command));
@@ -174,7 +173,7 @@ impl StateMachine for Ledger {
         [self.next_timer_ms(), self.registry.wake_at_ms()].into_iter().flatten().min()
     }
 
-    /// One timer fires in each call, so that several that are due need several calls.
+    /// Fires one timer in each call. Several due timers need several calls.
     fn wake(&mut self, context: &Context) {
         assert!(context.entry.index > self.last.index, "timers fire in the order of the log");
         self.last = context.entry;
@@ -265,7 +264,7 @@ fn client(source: &mut dyn io::Read) -> io::Result<u32> {
 }
 
 impl Append {
-    /// `append c1:4`, and what a machine is told.
+    /// The command as text for the trace, such as `append c1:4`, followed by the command for the declared machine.
     pub fn in_words(&self) -> String {
         let value = match self.client {
             SHARED => format!("append c{}:{} to the shared list", self.value >> 32, self.value & 0xffff_ffff),
@@ -286,7 +285,7 @@ impl Append {
 }
 
 impl Appended {
-    /// Which entry it is, and what a machine said.
+    /// The reply as text for the trace: the entry, the position in the list, and the reply of the declared machine.
     pub fn in_words(&self) -> String {
         let place = format!("entry {}, place {}", self.entry, self.position);
         if let Some(Reply::Created(created)) = &self.reply {
@@ -336,7 +335,7 @@ impl Codec for Appended {
     }
 }
 
-/// The words at the front, and what follows them.
+/// Reads `N` values of type `u64` from the front of `bytes`. Returns them and the remaining bytes.
 fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError> {
     if bytes.len() < 8 * N {
         return Err(DecodeError { what: format!("{} bytes where at least {} belong", bytes.len(), 8 * N) });
@@ -348,9 +347,9 @@ fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError
     Ok((words, bytes.slice(8 * N..)))
 }
 
-/// One of so many values sets a timer.
+/// On average, one in this many appended values sets a timer.
 const TIMER_EVERY: u64 = 8;
-/// How many values are written and read back at a time.
+/// How many list values are written to or read from a snapshot at a time.
 const VALUES_AT_ONCE: usize = 64;
 
 /// The number of the list to which all clients append. The list of each client has the number of the client, from 1.

@@ -1,4 +1,4 @@
-//! Binaries of two releases in one run: which life of a node has which, and what comes of it.
+//! Simulates rolling upgrades: decides at each start whether a node runs the old or the new binary, and counts the effects.
 
 use quorate_core::level::Level;
 use quorate_core::snapshot::LevelTooNew;
@@ -9,8 +9,8 @@ use crate::profile::Profile;
 use crate::rng::{HASH_START, hash_word};
 use crate::scene::Scene;
 
-/// The highest feature level that the binary of this life of a node understands. A node runs an older binary for its first lives in some runs,
-/// and a newer one from then on, as in an upgrade node by node.
+/// The highest feature level that a node's binary supports at this start. In some runs a node uses an older binary for its first
+/// starts and a newer binary afterwards, as in a rolling upgrade.
 pub(crate) fn level_max(life: Life, profile: &Profile) -> Level {
     let drawn = hash_word(hash_word(HASH_START, profile.upgrade), life.node.get());
     let after = |old_lives| if profile.upgrade > 0 && life.number <= old_lives { 1 } else { 2 };
@@ -18,7 +18,7 @@ pub(crate) fn level_max(life: Life, profile: &Profile) -> Level {
     Level { engine: after(drawn / 4 % 4), machine: after(drawn % 4) }
 }
 
-/// Counts what applying a batch did to the feature level. Whether the node stops, because its binary does not understand it.
+/// Counts a change of the feature level by an applied batch. Returns true if the node must stop because its binary is too old.
 pub(crate) fn count(scene: &mut Scene, node: NodeId, raised: bool, too_new: Option<LevelTooNew>) -> bool {
     if let Some(too_new) = too_new {
         scene.mark(node, || format!("stops: {too_new}"));

@@ -4,13 +4,13 @@
 //! `quorate_replica::Replica`, the real write-ahead log over a disk that forgets unsynced data, the real applier with
 //! its sessions, and the real codec for every message. Only the switchboard, the disk and the network are replaced.
 //!
-//! *Knows nothing of* wall clocks, threads, sockets, files (but those of its corpus), or the order of a hash map: the same seed gives the same run,
-//! line for line, on every machine. What fails, fails again with `quorate-sim replay --seed S`.
+//! *Knows nothing of* wall clocks, threads, sockets, files (but those of its corpus), or the order of a hash map: the same seed gives
+//! the same run, line for line, on every machine. Repeat a failing run with `quorate-sim replay --seed S`.
 //!
 //! Reading order: [`world`] (one run from beginning to end), [`event`] (everything that can happen in a run), [`scene`] (time and the queue of
 //! events), `running` (one node, in place of the async switchboard), [`workload`] and [`faults`] (clients and faults), [`check`] (the rules).
 //!
-//! To test a state machine of your own, none of that is needed: start at [`Simulation`].
+//! To test your own state machine, you need only [`Simulation`].
 
 #![forbid(unsafe_code)]
 

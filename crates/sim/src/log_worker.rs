@@ -1,5 +1,5 @@
-//! The log worker of a running node: a batch is written, and its sync is an event of its own, so that a crash can fall
-//! between the two. What waited for durability leaves when the sync has returned.
+//! The log worker of a running node. The write of a batch and its sync are separate events, so a crash can happen between them.
+//! Messages that wait for durability are sent after the sync.
 
 use quorate_log::{Content, LogError, Spare};
 use quorate_replica::input::Input;
@@ -11,7 +11,7 @@ use crate::running::{Running, Stopped};
 use crate::scene::Scene;
 
 impl Running {
-    /// The log worker writes; the sync is an event of its own.
+    /// Writes the next batch to the log, and schedules the sync as a separate event.
     pub(crate) fn log_write(&mut self, scene: &mut Scene) -> Stopped {
         assert!(self.writing.is_empty(), "the log worker does one batch at a time");
         let count = self.writes.len().min(scene.profile.limits.sync_writes_max);
@@ -35,8 +35,7 @@ impl Running {
         Stopped::No
     }
 
-    /// The disk had no room for all of the batch: the unwritten part is dropped, with all writes behind it. The core hears of it
-    /// behind the end of the sync.
+    /// Handles a full disk: drops the unwritten part of the batch and all later writes. The core is notified after the sync.
     fn on_full(&mut self, scene: &mut Scene) {
         let written = self.log.written();
         let first = self.writing.iter().find(|write| write.number > written).map(|write| write.number);
@@ -78,7 +77,7 @@ impl Running {
         Ok(Stopped::No)
     }
 
-    /// The spare thread prepares the file of the next segment after one sync, and the log gets it after the next one.
+    /// Simulates the thread that preallocates segments: it prepares the next file after one sync, and the log gets the file after the next sync.
     fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         if let Some(spare) = self.spare.take() {
             self.log.take_spare(spare);

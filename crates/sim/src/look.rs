@@ -1,4 +1,4 @@
-//! The verbs that look at one run: `run` in short, `replay` in full, `twice` for whether it is one run.
+//! The subcommands for a single run: `run` prints a summary, `replay` prints the details, and `twice` checks determinism.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use quorate_sim::world::World;
 
 use crate::table::print_report;
 
-/// One run in short.
+/// Executes one run and prints a summary.
 pub(crate) fn run(recipe: &Recipe) -> ExitCode {
     let mut world = recipe.world(TraceMode::Keep);
     let ended = attempt(&mut world);
@@ -32,10 +32,10 @@ pub(crate) fn run(recipe: &Recipe) -> ExitCode {
     ExitCode::from(ended.exit_code())
 }
 
-/// One run in full: what led to its end, a drawing of it, and how each node stood.
+/// Executes one run and prints its trace, a sequence diagram, and the final state of each node.
 pub(crate) fn replay(recipe: &Recipe, all: bool) -> ExitCode {
     let mut world = recipe.world(TraceMode::Keep);
-    // A panic is told below, where it belongs in the order of things.
+    // Silence the panic hook: a panic is printed later, as part of the report.
     std::panic::set_hook(Box::new(|_| {}));
     let ended = attempt(&mut world);
     let seed = recipe.seed;
@@ -58,7 +58,7 @@ pub(crate) fn replay(recipe: &Recipe, all: bool) -> ExitCode {
         Ended::Held(report) => print_report(report),
         Ended::Broken(violation) => {
             println!("broken rule: {}", violation.rule);
-            // After missing progress the rest describes the state of each node.
+            // Print only the first line. After a liveness failure the other lines repeat the state of each node.
             println!("by:          {}", violation.what.lines().next().unwrap_or_default());
             println!("smaller:     {}", recipe.command("shrink"));
         }
@@ -71,7 +71,7 @@ pub(crate) fn replay(recipe: &Recipe, all: bool) -> ExitCode {
     ExitCode::from(ended.exit_code())
 }
 
-/// Runs it twice: both must do the same, line for line.
+/// Executes the same run twice and checks that both traces are equal.
 pub(crate) fn twice(recipe: &Recipe) -> ExitCode {
     let fingerprints = [(); 2].map(|()| {
         let mut world = recipe.world(TraceMode::Fingerprint);
@@ -103,7 +103,7 @@ fn print_lines(world: &World, lines_max: usize) {
     }
 }
 
-/// What the run was made of.
+/// A one-line summary of the run's settings.
 fn about(profile: &Profile) -> String {
     let drawn = profile.drawn().join(", ");
     format!(
@@ -114,7 +114,7 @@ fn about(profile: &Profile) -> String {
     )
 }
 
-/// The newest faults, the last one first.
+/// The trace lines of the most recent faults, newest first.
 fn struck(world: &World) -> String {
     let lines = world.trace().lines().iter().rev();
     let faults: Vec<&str> =
@@ -126,9 +126,9 @@ fn time(us: u64) -> String {
     format!("{}.{:06} s", us / 1_000_000, us % 1_000_000)
 }
 
-/// How many lines before a failure are shown in short, and in full.
+/// How many trace lines before a failure are printed: by `run` (short) and by `replay` (long).
 const LINES_SHORT: usize = 60;
 const LINES_LONG: usize = 10_000;
-/// How many rows a drawing has at most.
+/// The maximum number of rows in the sequence diagram.
 const DIAGRAM_ROWS: usize = 60;
 const FAULTS_SHOWN: usize = 20;

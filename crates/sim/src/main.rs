@@ -1,4 +1,4 @@
-//! `quorate-sim`: runs seeds, tells what happened in one, makes a failing one smaller, and shows that a seed means one run.
+//! The `quorate-sim` binary: runs seeds, replays a run in detail, shrinks a failing run, and checks that runs are deterministic.
 
 use std::num::NonZero;
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ exit codes: 0 all rules held, 2 bad arguments, 10 a panic, 11 a safety rule was 
 
 /// The options of all commands.
 pub(crate) struct Options {
-    /// Which run: the seed, and what replaces the settings that the seed draws.
+    /// The seed of the run, and the options that override its random settings.
     pub(crate) recipe: Recipe,
     from: u64,
     seeds: Option<u64>,
@@ -181,15 +181,15 @@ pub(crate) fn plant(_: &str) -> bool {
     false
 }
 
-/// Returns a function that gives the milliseconds since this call. It measures the simulator and decides nothing in a run. This crate reads no
-/// other clock but the date below.
+/// Returns a function that gives the milliseconds since this call. It measures the simulator and decides nothing in a run. This crate
+/// reads no other clock but the date in `today`.
 #[expect(clippy::disallowed_methods, reason = "measures the simulator itself, never what is simulated")]
 pub(crate) fn stopwatch() -> impl Fn() -> u64 {
     let start = std::time::Instant::now();
     move || u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Today's date in UTC, for the page of a failing run.
+/// Today's date in UTC, for the corpus file of a failing run.
 #[expect(clippy::disallowed_methods, reason = "says when a run failed, decides nothing in a run")]
 pub(crate) fn today() -> String {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);

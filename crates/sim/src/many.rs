@@ -138,7 +138,7 @@ fn fails_again(page: &Page, ended: &Ended) -> ExitCode {
     ExitCode::from(ended.exit_code())
 }
 
-/// Writes the page of a failing run and prints the next steps. A run that fails on purpose is written only into a folder named by `--corpus`.
+/// Writes the corpus file of a failing run and prints the next steps. A run that fails on purpose is written only into a folder named by `--corpus`.
 fn keep(options: &Options, recipe: &Recipe, ended: &Ended) {
     let on_purpose = recipe.drill.is_some() || recipe.planted.is_some();
     match &options.corpus {
@@ -185,5 +185,5 @@ fn commit() -> String {
 
 /// The field of the user time in `/proc/self/stat`, counted from the end of the program's name. The system time is the next field.
 const USER_TIME_FIELD: usize = 11;
-/// The unit of both times, in milliseconds (`USER_HZ` of Linux).
+/// The unit of the processor times in `/proc/self/stat`, in milliseconds (`USER_HZ` of Linux).
 const TICK_MILLIS: u64 = 10;

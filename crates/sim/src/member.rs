@@ -1,4 +1,4 @@
-//! One node from outside: its disk, its clocks, and whether it runs. What dies in a crash stands in `running.rs`.
+//! One node from outside: its disk, its clocks, and whether it runs. The state that is lost in a crash is in `running.rs`.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ pub struct Frame {
     pub from: NodeId,
     /// The kind of the frame.
     pub kind: u8,
-    /// Its body.
+    /// The encoded message.
     pub body: Bytes,
     /// The incarnation of the sender's store.
     pub incarnation: u128,
@@ -47,45 +47,44 @@ pub struct Member {
     clock: Clock,
     /// The monotonic clock of a node with leases: it runs at a rate of its own, and never stands still.
     steady: Option<Clock>,
-    /// What its data folder has gone through.
+    /// Whether the node's data folder is intact, and which damage it has.
     store: Store,
-    /// What its wall clock shows at the start of the run, in milliseconds since 1970.
+    /// The time on the node's wall clock at the start of the run, in milliseconds since 1970.
     wall_offset_ms: u64,
-    /// The process does nothing before this time.
+    /// The node's process is paused until this time.
     paused_until_us: u64,
-    /// The disk does nothing before this time.
+    /// The node's disk hangs until this time.
     stalled_until_us: u64,
-    /// The disk under the present store may have lied about what it holds; also a store that was wiped before.
+    /// Whether the current disk may have faked a sync or returned the wrong bytes. It is set even if `store` stays `Wiped`.
     disk_lied: bool,
-    /// It is never started again.
+    /// Whether the node is shut down permanently.
     retired: bool,
     /// The highest number of a start that a peer has accepted and that the disk remembers.
     start_shown: u64,
-    /// The peers that have accepted it since an older copy of its disk was put back. `None` if none was.
+    /// The peers that have accepted the node since it began to run on an older copy of its disk. `None` if it never ran on a copy.
     accepted_by: Option<BTreeSet<NodeId>>,
-    /// A copy of its disk, with the number of its start as it was then.
+    /// An earlier copy of the node's disk, which a fault may restore later.
     copy: Option<DiskCopy>,
-    /// An older process of this node, which runs on the disk of which this one has a copy.
+    /// The older process of this node, if two run. The older process uses the original disk, and the newer process uses a copy.
     older: Option<Box<Member>>,
-    /// How often the log was cut.
+    /// How often the log was compacted.
     compactions: u64,
-    /// The store has got back what it had lost.
+    /// Whether the node has ever recovered lost data from its peers.
     was_repaired: bool,
 }
 
-/// What a data folder has gone through.
+/// The condition of a node's data folder.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Store {
-    /// Nothing but crashes and errors that the disk confessed.
+    /// The data is intact. The disk has seen only crashes and errors that it reported.
     Sound,
-    /// It has lost what other nodes still have: the node starts, gets that back, and is sound again.
+    /// The disk has lost data that other nodes still have. The node starts, fetches the data, and becomes `Sound` again.
     Repairing,
-    /// Something on it was damaged: the node may refuse to start, which is safe.
+    /// Data on the disk was damaged. The node may refuse to start, which is safe.
     Damaged,
-    /// It once said that it had synced and had not, or gave other bytes than those asked for: no log can survive that, it can only be
-    /// noticed.
+    /// The disk has reported a sync that it did not do, or returned the wrong bytes. No log can survive this fault; it can only detect it.
     Lied,
-    /// All was deleted: the node forgot its votes, and its peers must refuse it.
+    /// All data was deleted: the node forgot its votes, and its peers must refuse it.
     Wiped,
 }
 
@@ -93,10 +92,10 @@ pub enum Store {
 #[derive(Debug)]
 struct DiskCopy {
     disk: SimDisk,
-    /// The highest start number that a peer had seen by then.
+    /// The highest start number that a peer had seen when the copy was made.
     start_shown: u64,
-    /// The start number of the process that ran then, if no peer had seen it. A process on this copy starts with the same number and value, so the
-    /// peers cannot tell the two apart (docs/backups.md).
+    /// The start number of the process that ran when the copy was made, if no peer had seen it. A process on this copy starts with the
+    /// same number and value, so the peers cannot tell the two apart (docs/backups.md).
     start_unseen: Option<u64>,
 }
 
@@ -125,7 +124,7 @@ impl Member {
         }
     }
 
-    /// The same node, with leases, by a monotonic clock that runs at this rate.
+    /// Gives the node a separate monotonic clock for leases, with the rate `per_mille`. `None`: no separate clock.
     #[must_use]
     pub fn with_steady_clock(mut self, per_mille: Option<u64>) -> Member {
         self.steady = per_mille.map(Clock::new);
@@ -139,27 +138,27 @@ impl Member {
         }
     }
 
-    /// Which node.
+    /// The id of the node.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Whether it is never started again.
+    /// Whether the node is shut down permanently.
     pub fn is_retired(&self) -> bool {
         self.retired
     }
 
-    /// The node's disk, for faults of it.
+    /// The node's disk, for injecting faults.
     pub fn disk(&self) -> &SimDisk {
         &self.disk
     }
 
-    /// What the data folder has gone through.
+    /// Whether the node's data folder is intact, and which damage it has.
     pub fn store(&self) -> Store {
         self.store
     }
 
-    /// Notes that the data folder is no longer sound. What happened before and is worse stays.
+    /// Records damage to the data folder. The states `Lied` and `Wiped` are never overwritten.
     pub fn note_damage(&mut self, damage: Store) {
         self.disk_lied |= damage == Store::Lied;
         if matches!(self.store, Store::Sound | Store::Repairing | Store::Damaged) {
@@ -178,12 +177,12 @@ impl Member {
         scene.mark(self.node, || "loses all that it ever stored".into());
     }
 
-    /// The life of the node and the store that it runs on, if it runs.
+    /// The node's current start and its incarnation; `None` if the node is down.
     pub fn shown(&self) -> Option<(Life, u128)> {
         self.running.as_ref().map(|running| (running.life(), running.incarnation()))
     }
 
-    /// Whether no node can tell this one of an older copy any more: all have accepted it since the last copy was put back.
+    /// Whether all peers in `nodes` have accepted this node since its disk was last replaced by an older copy. True if it never was.
     pub fn is_known_to(&self, nodes: &[NodeId]) -> bool {
         let accepted = |accepted_by: &BTreeSet<NodeId>| {
             nodes.iter().all(|node| *node == self.node || accepted_by.contains(node))
@@ -201,7 +200,7 @@ impl Member {
         self.copy = Some(DiskCopy { disk: copy, start_shown: self.start_shown, start_unseen });
     }
 
-    /// The copy takes the place of the disk.
+    /// Stops the node, replaces its disk by the earlier copy, and schedules a restart.
     pub fn put_back(&mut self, scene: &mut Scene) {
         let Some(copy) = self.copy.take().filter(|_| !self.retired) else { return };
         self.crash(scene, true);
@@ -215,12 +214,12 @@ impl Member {
         scene.after(STOPPED_PAUSE_US, Event::Restart(self.node));
     }
 
-    /// Whether this life of the node goes on.
+    /// Whether the process identified by `life` still runs.
     pub(crate) fn lives(&self, life: Life) -> bool {
         self.running.as_ref().is_some_and(|running| running.life() == life)
     }
 
-    /// The handshake of this node with another one: whether nothing more is to be said.
+    /// Performs the handshake with `other`. Returns false if the handshake must be retried.
     pub(crate) fn connects_to(&mut self, scene: &mut Scene, other: &mut Member) -> bool {
         let wiped = self.store == Store::Wiped || other.store == Store::Wiped;
         let (Some(running), Some(called), false) = (&mut self.running, &mut other.running, wiped) else {
@@ -232,7 +231,7 @@ impl Member {
         if let Some(accepted_by) = &mut self.accepted_by {
             accepted_by.insert(other.node);
         }
-        // A disk without room does not remember the shown start.
+        // A full or failing disk may not record the start number that the peer has seen.
         for (disk, shown, start) in [
             (&self.disk, &mut self.start_shown, running.start_number()),
             (&other.disk, &mut other.start_shown, called.start_number()),
@@ -244,7 +243,7 @@ impl Member {
         true
     }
 
-    /// Whether this node's store has met the one of `peer`.
+    /// Whether this node runs and has recorded the incarnation of `peer`.
     pub fn knows(&self, peer: NodeId) -> bool {
         self.running.as_ref().is_some_and(|running| running.knows(peer))
     }
@@ -257,12 +256,12 @@ impl Member {
         }
     }
 
-    /// At how many thousandths of true time the clock runs.
+    /// The rate of the node's clock, in thousandths of true time.
     pub fn clock_per_mille(&self) -> u64 {
         self.clock.per_mille
     }
 
-    /// The node is never started again.
+    /// Shuts the node down permanently.
     pub fn retire(&mut self, scene: &mut Scene) {
         self.end_older(scene);
         self.crash(scene, true);
@@ -284,14 +283,14 @@ impl Member {
         self.running.as_ref().is_some_and(|running| running.raft().role() == Role::Candidate)
     }
 
-    /// The voters by its log, if the node runs and believes that it leads with a lease.
+    /// The voters in the node's membership, if the node runs and believes that it leads with a lease.
     pub fn lease(&self) -> Option<Vec<NodeId>> {
         let raft = self.running.as_ref()?.raft();
         raft.lease_left_us()?;
         Some(raft.membership().voters.iter().copied().collect())
     }
 
-    /// The last index of its log, if it runs.
+    /// The last index of the node's log, if the node runs.
     pub fn last_index(&self) -> Option<Index> {
         self.running.as_ref().map(|running| running.raft().last().index)
     }
@@ -301,17 +300,17 @@ impl Member {
         self.running.as_ref().map(Running::state)
     }
 
-    /// All that the node has applied, if it runs.
+    /// The node's applier, if the node runs.
     pub(crate) fn applier(&self) -> Option<&Applier<Host>> {
         self.running.as_ref().map(|running| &running.applier)
     }
 
-    /// The node as it sees itself, if it runs.
+    /// The Raft status of the node, if the node runs.
     pub fn status(&self) -> Option<Status> {
         self.running.as_ref().map(|running| running.raft().status())
     }
 
-    /// The node's line.
+    /// The status of the node as one line of text.
     pub fn status_line(&self) -> String {
         match &self.running {
             Some(running) => running.raft().status().to_string(),
@@ -353,11 +352,11 @@ impl Member {
         conditions.into_iter().flatten().collect()
     }
 
-    /// Opens the log and starts. A disk that does not let the log open is tried again later, as an operator would; a damaged
-    /// one stays down, which is safe.
+    /// Opens the log and starts the node. After a temporary disk error the start is retried later. If damage prevents the start, the
+    /// node stays down, which is safe.
     ///
     /// # Errors
-    /// When the log gives back less than was durable, or does not open although the disk is sound.
+    /// When the log has lost durable data, or does not open although the disk is intact.
     pub fn start(&mut self, scene: &mut Scene) -> Result<(), Violation> {
         if self.running.is_some() || self.retired {
             return Ok(());
@@ -366,7 +365,7 @@ impl Member {
         let node = self.node;
         let life = Life { node, number: self.starts };
         let troubled = self.disk.is_troubled();
-        // Random, as in production: a start is told from another one with the same number by the value that comes of this.
+        // The value is random, as in production. It distinguishes two starts that have the same number.
         let value = hash_word(hash_word(HASH_START, node.get()), self.starts);
         let incarnation = u128::from(node.get()) << 64 | u128::from(value);
         match Running::start(life, self.disk.clone(), incarnation, self.clock, scene) {
@@ -422,22 +421,22 @@ impl Member {
         scene.mark(self.node, || if power { "loses its power".into() } else { "is killed".into() });
     }
 
-    /// The process does nothing for a while, as under SIGSTOP. Its clocks go on.
+    /// The process does nothing for a while, as under SIGSTOP. Its clocks keep running.
     pub fn pause(&mut self, until_us: u64) {
         self.paused_until_us = until_us;
     }
 
-    /// The disk does nothing for a while.
+    /// Makes the node's disk hang until `until_us`.
     pub fn stall_disk(&mut self, until_us: u64) {
         self.stalled_until_us = until_us;
     }
 
-    /// The wall clock jumps: it would have shown this at the start of the run.
+    /// Makes the wall clock jump, as if it had shown `offset_ms` at the start of the run.
     pub fn set_wall(&mut self, offset_ms: u64) {
         self.wall_offset_ms = offset_ms;
     }
 
-    /// Ends pauses, stalls, and what the disk might still do wrong.
+    /// Ends the node's pause and disk stall, and cancels all pending disk faults.
     pub fn heal(&mut self) {
         self.disk.heal();
         self.paused_until_us = 0;
@@ -454,14 +453,14 @@ impl Member {
         }
     }
 
-    /// The node stands for election out of turn.
+    /// Makes the node stand for election without waiting for its timeout.
     pub fn campaign(&mut self, scene: &mut Scene) {
         if let Some(running) = &mut self.running {
             running.take(scene, Input::Campaign);
         }
     }
 
-    /// An operator asks this node, if it runs, for something that concerns the whole cluster.
+    /// Delivers an operator's request for a leadership transfer or a membership change. Returns false if the node is down.
     pub fn on_cluster(&mut self, scene: &mut Scene, request: ClusterRequest) -> bool {
         match &mut self.running {
             Some(running) => running.on_cluster(scene, request),
@@ -470,11 +469,10 @@ impl Member {
         true
     }
 
-    /// A message arrives. It was bytes on the wire and becomes a message again here. `incarnation` is the store that its sender
-    /// showed in the handshake.
+    /// Checks the incarnation of the sender, decodes the frame, and gives the message to the node.
     ///
     /// # Errors
-    /// When the bytes are no message.
+    /// When the frame cannot be decoded.
     pub fn on_message(&mut self, scene: &mut Scene, frame: Frame) -> Result<(), Violation> {
         if let Some(older) = self.older_for(scene, frame.from) {
             return older.on_message(scene, frame);
@@ -483,14 +481,14 @@ impl Member {
         let wiped = self.store == Store::Wiped;
         let Some(running) = &mut self.running else { return Ok(()) };
         match running.welcomes(from, incarnation) {
-            // A peer refuses the wiped node in the handshake, so nothing comes from there either.
+            // Peers refuse a wiped node in the handshake, so the wiped node receives nothing from them.
             Ok(()) if wiped => return Ok(()),
             Ok(()) => {}
             Err(LogError::OtherIncarnation { .. }) => {
                 scene.count("wiped node refused");
                 return Ok(());
             }
-            // The handshake failed on the own disk: no connection.
+            // A local disk error made the handshake fail, so there is no connection.
             Err(_) => return Ok(()),
         }
         let message = match peer_codec::decode(kind, body) {
@@ -517,7 +515,7 @@ impl Member {
         }
     }
 
-    /// A part of the node has something to do. A process that is paused does nothing, a disk that is stalled neither.
+    /// Runs one piece of the node's work. The work is postponed while the process is paused; disk work also while the disk hangs.
     ///
     /// # Errors
     /// When a check fails.
@@ -585,19 +583,19 @@ impl Member {
         Ok(())
     }
 
-    /// Follows the repair of a node that had lost something: it is sound again once it has everything back.
+    /// Tracks the repair of a node that has lost data, and marks its store as `Sound` when the repair is complete.
     fn look_at_repair(&mut self, scene: &mut Scene) {
         let Some(running) = &self.running else { return };
         let is_behind = running.raft().status().behind;
         if self.store == Store::Sound && is_behind {
-            // It had caught up, and another peer has told it of its newer start since. Until it has caught up again it elects no leader, so
-            // nothing else may be lost.
+            // The node had caught up, but then another peer reported a newer start of it. The node does not vote until it has caught
+            // up again, so no other node may lose data meanwhile.
             self.store = Store::Repairing;
         }
         if self.store == Store::Repairing
             && !is_behind
             && !running.is_damaged()
-            // A snapshot that gives it all back may still be on its way to the disk.
+            // A snapshot that completes the repair may not be durable yet.
             && !scene.checks.is_damaged(self.node)
             && !scene.checks.is_older_copy(self.node)
             && self.older.is_none()
@@ -608,7 +606,7 @@ impl Member {
         }
     }
 
-    /// After its log was cut, a start would find all that the log holds. The next start may be far away, and the log cut further by then.
+    /// Checks after a compaction that a restart would find the whole remaining log. The next real restart may come too late to reveal a loss.
     fn look_at_compacted(&mut self, scene: &mut Scene) -> Result<(), Violation> {
         let Some(running) = &self.running else { return Ok(()) };
         self.compactions += 1;
@@ -622,10 +620,10 @@ impl Member {
         let voters = if scene.voters.contains(&self.node) { scene.voters.as_slice() } else { &[] };
         let found = store::open(&fork, voters, limits.window_bytes_max, limits.segment_bytes);
         let (base, last) = (running.log.base(), running.log.last());
-        // The protocol may know of fewer: on a full disk the new copies still wait to be written.
+        // Ask the log, because the core may count fewer damaged entries: on a full disk, repaired entries still wait to be written.
         let damaged = running.log.damaged().len();
         let what = match found {
-            // Whole segments go: behind an installed snapshot the log may begin earlier on the disk.
+            // Only whole segments are deleted, so after a snapshot install the log may begin earlier on the disk.
             Ok((_, stored, _)) if stored.base.index > base.index || stored.last != last => {
                 format!("entries {} to {}, not {base} to {last}", stored.base, stored.last)
             }
@@ -644,8 +642,7 @@ impl Member {
     }
 }
 
-/// What a node reads at the beginning of a turn: of its clock, of the monotonic one that leases rest on, and of the wall clock that began at
-/// this offset.
+/// The monotonic time and the wall time that a node reads at the beginning of a turn.
 fn now(now_us: u64, (clock, steady, wall_offset_ms): (Clock, Option<Clock>, u64)) -> Now {
     let shown_us = clock.shows(now_us);
     let monotonic_us = steady.map_or(shown_us, |steady| steady.shows(now_us));
@@ -655,10 +652,10 @@ fn now(now_us: u64, (clock, steady, wall_offset_ms): (Clock, Option<Clock>, u64)
 /// What the wall clocks show at the start of a run: a morning in 2026.
 pub const WALL_START_MS: u64 = 1_790_000_000_000;
 
-/// What ends later than this does not end within a run.
+/// One hour. A fault that lasts longer is reported as permanent.
 const HOUR_US: u64 = 3_600_000_000;
 
-/// After how many cuts of a log it is looked at as a start would.
+/// The number of compactions between two checks that the log would survive a restart.
 const LOOKED_AT_EVERY: u64 = 16;
 
 /// How long a node that stopped by itself stays down.

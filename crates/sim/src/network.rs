@@ -1,9 +1,8 @@
-//! What happens to a message between two nodes: it takes its time, is lost, arrives twice, or overtakes another. The
-//! promise of the real transport is as weak as this on purpose ("may lose, repeat, delay; never alters"), so nothing in
-//! the protocol may lean on more.
+//! The simulated network: it delays, loses, duplicates and reorders messages. The real transport deliberately guarantees no more than
+//! that ("may lose, repeat, delay; never alters"), so the protocol must not rely on more.
 //!
-//! The network only decides; the event queue of the world carries. Each directed link is judged by itself, so that a cut in
-//! one direction (the leader hears, but is not heard) is a state like any other.
+//! The network only computes arrival times; the event queue delivers the messages. Each direction of a link is separate, so a link can
+//! be cut in one direction only.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,15 +16,15 @@ use crate::rng::Rng;
 /// How a network treats messages.
 #[derive(Clone, Debug)]
 pub struct NetworkOptions {
-    /// No message is faster than this.
+    /// The minimum delay of a message, in microseconds.
     pub delay_min_us: u64,
-    /// The mean of what comes on top, drawn anew for each message. Above zero, messages overtake each other.
+    /// The mean of the random delay that is added to the minimum delay of each message, in microseconds.
     pub delay_mean_us: u64,
     /// How many of 1,000 messages are lost.
     pub loss_per_mille: u64,
     /// How many of 1,000 messages arrive twice.
     pub repeat_per_mille: u64,
-    /// How many of 1,000 messages take a hundred times as long: these stale messages meet another term.
+    /// How many of 1,000 messages take a hundred times as long, so that they may arrive in a later term.
     pub straggle_per_mille: u64,
     /// Whether a link keeps the order of its messages, as one TCP connection does. Else they may overtake each other.
     pub ordered: bool,
@@ -45,10 +44,10 @@ impl NetworkOptions {
     }
 }
 
-/// What the network did so far.
+/// Counters of sent messages and of the network faults that affected them.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct NetworkCounters {
-    /// Messages handed in.
+    /// The number of messages given to the network.
     pub sent: u64,
     /// Messages lost by chance.
     pub lost: u64,
@@ -56,30 +55,30 @@ pub struct NetworkCounters {
     pub repeated: u64,
     /// Messages that took very long.
     pub straggled: u64,
-    /// Messages that met a cut link.
+    /// Messages dropped because their link was cut.
     pub cut: u64,
     /// Messages on a slow link.
     pub slowed: u64,
-    /// Messages under way that a reset of their connection lost.
+    /// Messages lost in flight because their connection was reset.
     pub reset: u64,
-    /// Messages of a kind that does not pass.
+    /// Messages dropped because their kind was blocked.
     pub filtered: u64,
     /// Messages that were too large to pass.
     pub too_large: u64,
 }
 
-/// The kinds of message that a fault can pick out.
+/// The kinds of message that a fault can block.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum MessageKind {
     /// Requests for votes and pre-votes, and their answers.
     Vote,
     /// Entries for a follower.
     Append,
-    /// What a follower says to entries.
+    /// A follower's acknowledgement or rejection of entries.
     AppendAnswer,
     /// Heartbeats and their answers.
     Heartbeat,
-    /// Snapshots: offers, questions and pieces; and the same of single entries that a disk has lost.
+    /// Snapshot offers, requests and pieces, and the messages that repair damaged entries.
     Snapshot,
     /// Clients' requests that one node hands to another, and their answers.
     Forward,
@@ -135,23 +134,23 @@ pub struct Parcel {
     pub from: NodeId,
     /// The receiver.
     pub to: NodeId,
-    /// What it is about.
+    /// The kind of the message.
     pub kind: MessageKind,
-    /// The length of its body in bytes.
+    /// The length of the message body in bytes.
     pub len: usize,
 }
 
 /// When a message arrives, in microseconds of virtual time.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Arrivals {
-    /// Not at all if it is lost.
+    /// The arrival time of the message; `None` if it is lost.
     pub first: Option<u64>,
-    /// A second time if it is repeated.
+    /// The arrival time of the duplicate, if the message is duplicated.
     pub copy: Option<u64>,
 }
 
 impl Arrivals {
-    /// All of them, the copy last.
+    /// All arrival times: that of the message, then that of its duplicate.
     pub fn all(self) -> impl Iterator<Item = u64> {
         self.first.into_iter().chain(self.copy)
     }
@@ -166,19 +165,19 @@ pub struct Network {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// When the last message of an ordered link arrives.
     arrived_last: BTreeMap<(NodeId, NodeId), u64>,
-    /// Links that take this much longer, in microseconds.
+    /// The extra delay of each slow link, in microseconds.
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// When the connection of a link was last reset: messages under way then never arrive.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
-    /// The life of the sender that was heard last on a link, and when its first message was sent.
+    /// For each link: the start number of the sender's process that was heard last, and the send time of the first message received from it.
     heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     /// The kind of message that does not pass.
     filter: Option<MessageKind>,
-    /// Larger messages do not pass.
+    /// If set, all messages above this size in bytes are dropped.
     len_max: Option<usize>,
-    /// Larger messages of this node do not pass.
+    /// A sender and a size in bytes: larger messages from that sender are dropped.
     len_max_of: Option<(NodeId, usize)>,
-    /// Larger messages to this node do not pass.
+    /// A receiver and a size in bytes: larger messages to that receiver are dropped.
     len_max_to: Option<(NodeId, usize)>,
     counters: NetworkCounters,
 }
@@ -229,7 +228,7 @@ impl Network {
         if self.rng.chance(self.options.repeat_per_mille) {
             self.counters.repeated += 1;
             let mut copy_us = self.arrival(now_us, from, to);
-            // A copy is most dangerous when what it answers is long forgotten.
+            // Delay some duplicates a lot: a duplicate is most dangerous long after its request was completed.
             if self.options.straggle_per_mille > 0 && self.rng.chance(300) {
                 copy_us += 100 * self.rng.exponential(self.options.delay_mean_us);
             }
@@ -277,12 +276,12 @@ impl Network {
         }
     }
 
-    /// Joins the link in this one direction.
+    /// Restores the link from `from` to `to`, in that direction only.
     pub fn join(&mut self, from: NodeId, to: NodeId) {
         self.cut.remove(&(from, to));
     }
 
-    /// Joins all links, makes them fast, and lets every kind of message pass. Loss, repetition and delay stay.
+    /// Restores all cut and slow links, and removes all message filters. Random loss, duplication and delay stay.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow.clear();
@@ -297,13 +296,13 @@ impl Network {
         self.slow.insert((from, to), extra_us);
     }
 
-    /// The connection of this one direction breaks and is made anew: messages under way never arrive.
+    /// Resets the connection from `from` to `to`: the messages in flight are lost.
     pub fn reset(&mut self, now_us: u64, from: NodeId, to: NodeId) {
         self.reset_at.insert((from, to), now_us);
     }
 
-    /// Whether a message that was sent at `sent_us` was still under way when its connection broke, or when the sender connected again after
-    /// a restart: a new connection replaces the old one. Asked where it arrives.
+    /// Whether a message that was sent at `sent_us` was still under way when its connection broke, or when the sender connected again
+    /// after a restart: a new connection replaces the old one. Called when the message arrives.
     pub fn lost_in_reset(&mut self, sent_us: u64, from: Life, to: NodeId) -> bool {
         let link = (from.node, to);
         let (life, first_us) = self.heard.entry(link).or_insert((from.number, sent_us));
@@ -341,12 +340,12 @@ impl Network {
         self.len_max_to.is_some()
     }
 
-    /// How messages are treated from now on.
+    /// Changes the network's delays and fault rates.
     pub fn set_options(&mut self, options: NetworkOptions) {
         self.options = options;
     }
 
-    /// What happened so far.
+    /// The counts of sent messages and network faults so far.
     pub fn counters(&self) -> NetworkCounters {
         self.counters
     }

@@ -1,6 +1,5 @@
-//! The verb `planted`: one known mistake after the other is made in the parts under test, and a check must catch each. It is
-//! told which golden scripts no longer come out as they are written, which story of a broken disk ends otherwise, and which
-//! seed of the simulator breaks which rule.
+//! The subcommand `planted`: enables known bugs in the code under test, one at a time, and requires that a check catches each. It
+//! reports which golden scripts and disk scenarios fail, and which seed of the simulator breaks which rule.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,16 +16,16 @@ use crate::stopwatch;
 
 mod disk_stories;
 
-/// How a bug shows.
+/// Which kind of test detects a planted bug.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Shows {
-    /// Seeds of the simulator break a rule, and perhaps a script differs too.
+    /// Random simulator runs detect the bug. A golden script may detect it too.
     InRuns,
-    /// It takes a scenario: a script or a story of a broken disk.
+    /// The bug needs a specific scenario: a golden script or a scenario with a damaged disk.
     InScripts,
 }
 
-/// All bugs, with how each shows.
+/// All planted bugs, each with the kind of test that detects it.
 const BUGS: &[(Bug, Shows)] = &[
     (Bug::PromiseBeforeFsync, Shows::InRuns),
     (Bug::VoteNotPersisted, Shows::InRuns),
@@ -129,7 +128,7 @@ const BUGS: &[(Bug, Shows)] = &[
     (Bug::ClaimsOfLeadersUnchecked, Shows::InRuns),
 ];
 
-/// What the simulator said of a bug.
+/// How the simulator caught a planted bug: the rule, the seed, and the time that the search took.
 struct Catch {
     rule: String,
     seed: u64,
@@ -153,7 +152,7 @@ pub(crate) fn run(words: &[&str]) -> ExitCode {
         Some((minutes_each, [bug])) if named(bug).is_some() => (minutes_each, Some(*bug)),
         _ => return crate::refuse("after the options stands no bug, or one of the names in docs/testing.md"),
     };
-    // A panic is a catch like any other; it is told in the table.
+    // Silence the panic hook: a panic counts as catching the bug, and is reported in the table.
     std::panic::set_hook(Box::new(|_| {}));
     let scripts = scripts();
     plant(None);
@@ -211,7 +210,7 @@ fn row(name: &str, searched: bool, caught: Option<&Catch>, told: &[&str]) -> Str
     format!("| {name} | {found} | {scripts} |")
 }
 
-/// Seeds from 1 on, until one breaks a rule.
+/// Runs seeds from 1 upwards, until a seed breaks a rule or `minutes` have passed.
 fn search(minutes: u64) -> Option<Catch> {
     let watch = stopwatch();
     let mut simulated_us = 0;
@@ -232,7 +231,7 @@ fn search(minutes: u64) -> Option<Catch> {
     None
 }
 
-/// Whether a script comes out otherwise than it is written.
+/// Whether a golden script panics, or its output differs from the recorded output.
 fn differs(name: &str, script: &str) -> bool {
     assert!(script.contains("\n---\n"), "{name} has its output below it");
     catch_unwind(AssertUnwindSafe(|| golden::run(script))).map_or(true, |output| output != script)
@@ -256,5 +255,5 @@ fn scripts() -> Vec<(String, String)> {
 
 /// For how long seeds are searched for each bug, in minutes.
 const MINUTES_EACH: u64 = 10;
-/// How many scripts a row names.
+/// The maximum number of failing scripts that the report lists for one bug.
 const SHOWN_MAX: usize = 2;

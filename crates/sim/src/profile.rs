@@ -1,6 +1,5 @@
-//! What a seed decides before the run begins: how large the cluster is, which limits are drawn to their extremes, and which
-//! classes of fault are on, each with its own strength (swarm testing: a run with every fault on at once explores less than
-//! many runs with some of them).
+//! The settings that a seed chooses before the run: the cluster size, the limits that get extreme values, and the enabled classes of
+//! fault with their rates. This is swarm testing: many runs with some faults each explore more than runs with all faults.
 
 use quorate_core::config::PRIORITY_MAX;
 use quorate_core::types::NodeId;
@@ -12,7 +11,7 @@ use crate::rng::Rng;
 /// The settings of a run, all drawn from its seed.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// Nothing goes wrong but that followers are away for a while: the leader must stay, and writes must go on (`check::calm`).
+    /// Whether the only fault is that followers are down for a while. Then the leader must stay, and writes must continue (`check::calm`).
     pub calm: bool,
     /// How many voters, 1 to 5.
     pub nodes: u64,
@@ -26,7 +25,7 @@ pub struct Profile {
     pub operations_max: u64,
     /// The limits of the parts under test.
     pub limits: Limits,
-    /// The priority of each initial member, by its place; all others have the highest.
+    /// The election priority of each initial member, in the order of the ids. Nodes without a value have the highest priority.
     pub priorities: Vec<u8>,
     /// The classes of fault.
     pub faults: Faults,
@@ -41,7 +40,7 @@ pub struct Limits {
     pub election_timeout_ticks: u64,
     /// Heartbeat interval in ticks.
     pub heartbeat_ticks: u64,
-    /// How long a turn comes after its first input at most, in microseconds: what comes in between is taken in the same turn.
+    /// The maximum delay between a node's first input and its turn, in microseconds. Inputs that arrive meanwhile join the same turn.
     pub turn_delay_us_max: u64,
     /// How many inputs a node takes in one turn.
     pub turn_inputs_max: usize,
@@ -57,7 +56,7 @@ pub struct Limits {
     pub uncommitted_bytes_max: usize,
     /// Bytes of commands that may wait for their answers at one node.
     pub pending_bytes_max: usize,
-    /// Bytes of the window in memory.
+    /// The maximum bytes of recent log entries that a node keeps in memory.
     pub window_bytes_max: usize,
     /// Bytes of a log segment.
     pub segment_bytes: u64,
@@ -67,36 +66,35 @@ pub struct Limits {
     pub reads_len_max: usize,
     /// A snapshot is due after this many bytes of entries.
     pub snapshot_log_bytes_min: u64,
-    /// A snapshot is due after this many entries too, if they are a quarter of the last one in bytes.
+    /// A snapshot is also due after this many entries, if their size is at least a quarter of the last snapshot's size.
     pub snapshot_entries_min: u64,
     /// Bytes in one piece of a snapshot.
     pub piece_bytes: usize,
     /// The mean pause of a client between two operations, or two bursts of them, in microseconds.
     pub client_pause_us: u64,
-    /// How many operations a client asks for with hardly a pause in between, before it rests. The load of a run decides how long it takes
-    /// on a real processor, so a fast client is fast for a moment only.
+    /// The number of operations that a client sends in a burst before it pauses. Constant high load would cost too much processor time.
     pub client_burst_len: u64,
     /// How long a client waits before it asks again, in microseconds.
     pub client_timeout_us: u64,
-    /// The tables of sessions and keys.
+    /// The size limits of the tables of sessions and keys.
     pub tables: SessionLimits,
-    /// Leases.
+    /// The settings for leader leases.
     pub leases: Leases,
 }
 
-/// Whether leaders answer reads by leases, and what the clocks do then that these rest on. They are not those that ticks are made by.
+/// The settings for leader leases and for the drift of their monotonic clocks. Ticks come from separate clocks.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Leases {
     /// The bound on clock drift, in percent; 0: no leases. The monotonic clocks of no two nodes differ by more.
     pub drift_percent: u64,
-    /// The node that has no leases nevertheless; 0: none.
+    /// The id of a node that runs without leases although the other nodes use them; 0: no such node.
     pub without: u64,
 }
 
 /// The classes of fault, each off (0) or on with a strength.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// Mean time between two faults of the schedule below, in microseconds; 0: none.
+    /// The mean time between two scheduled faults, in microseconds.
     pub pause_us: u64,
     /// The weight of each scheduled class, in the order of [`CLASSES`].
     pub weights: Vec<u64>,
@@ -112,12 +110,12 @@ pub struct Faults {
     pub delay_mean_us: u64,
     /// Crashes right between write and sync, of 1,000 syncs.
     pub crash_before_sync_per_mille: u64,
-    /// Clocks that run up to this much faster or slower, of 1,000.
+    /// The maximum deviation of a clock's rate from true time, in thousandths.
     pub clock_rate_per_mille: u64,
     /// The mean duration of a sync, in microseconds.
     pub sync_mean_us: u64,
-    /// Damage to a disk strikes from this moment on, in microseconds. No node gets over it, so a run in which it always came at once would
-    /// see little of a whole cluster.
+    /// The earliest time for disk damage, in microseconds. Damage can disable a node permanently, so early damage in every run would
+    /// leave little time to test a complete cluster.
     pub damage_from_us: u64,
 }
 
@@ -158,7 +156,7 @@ impl Profile {
         if rng.chance(CALM_PER_MILLE) { drawn.calmed(&mut rng) } else { drawn.with_absences(&mut rng) }
     }
 
-    /// Nodes are away for long in half of the runs. Drawn apart, so that the other faults stay as they were.
+    /// Enables long node outages in half of the runs. A separate random generator keeps the other settings unchanged.
     fn with_absences(mut self, rng: &mut Rng) -> Profile {
         for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
             if *class == Class::Absence {
@@ -168,12 +166,12 @@ impl Profile {
         self
     }
 
-    /// A calm run: three or five healthy nodes under load.
+    /// Turns the profile into a calm run: three or five nodes under load, where the only fault is that followers are down for a while.
     fn calmed(self, rng: &mut Rng) -> Profile {
         let leases = Leases { without: 0, ..self.limits.leases };
         let mut limits = Limits { leases, client_pause_us: STANDARD_PAUSE_US, ..Limits::ordinary() };
         if rng.chance(750) {
-            // What a follower missed comes as entries, not as a snapshot.
+            // Disable snapshots, so that a returning follower catches up from log entries.
             limits.snapshot_log_bytes_min = 1 << 40;
         }
         let faults = Faults {
@@ -187,7 +185,7 @@ impl Profile {
         let priorities = Vec::new();
         let is_busy = rng.chance(200);
         if is_busy {
-            // Entries wait for their commit all the time. Such a run costs as much as many others, so it is short.
+            // Under high load some entries are always uncommitted. Such a run is expensive, so it is kept short.
             limits.client_pause_us = BUSY_PAUSE_US;
         }
         let lasts_us = if is_busy { BUSY_US } else { STANDARD_US };
@@ -195,7 +193,7 @@ impl Profile {
             .lasting(lasts_us)
     }
 
-    /// The same mix, in which faults strike for so long, in microseconds of virtual time.
+    /// Sets the length of the fault phase, in microseconds of virtual time.
     #[must_use]
     pub fn lasting(mut self, faulty_us: u64) -> Profile {
         self.faults.damage_from_us = self.faults.damage_from_us * faulty_us / self.faulty_us;
@@ -211,12 +209,12 @@ impl Profile {
         place.and_then(|place| self.priorities.get(place)).copied().unwrap_or(PRIORITY_MAX)
     }
 
-    /// The drawn properties that are counted.
+    /// The names of the properties in `DRAWN` that this profile has, for the coverage statistics.
     pub fn drawn(&self) -> Vec<&'static str> {
         DRAWN.into_iter().filter_map(|(name, is_drawn)| is_drawn(self).then_some(name)).collect()
     }
 
-    /// The mix by which the simulator's speed is told: five nodes, ten clients that are answered about 200 times in a second while
+    /// The standard profile, used to measure the simulator's speed: five nodes, ten clients that are answered about 200 times in a second while
     /// faults strike, which is for 20 seconds; ordinary limits, but a snapshot after 100 entries; turns that come up to 2 ms late, as on machines
     /// with other work; a scheduled fault in a second, of any class; and a network that loses, repeats and delays a little.
     pub fn standard(seed: u64) -> Profile {
@@ -229,7 +227,7 @@ impl Profile {
         };
         let faults = Faults {
             pause_us: SECOND_US,
-            // Without leases there is nothing to wait for.
+            // The fault `Ambush` needs leases, and this profile has none.
             weights: CLASSES.iter().map(|class| u64::from(*class != Class::Ambush)).collect(),
             loss_per_mille: 10,
             repeat_per_mille: 10,
@@ -245,10 +243,10 @@ impl Profile {
     }
 }
 
-/// Something that a seed may draw: its name, and whether a profile has it.
+/// A property that a random profile may have: its name, and a function that tests for it.
 type Drawn = (&'static str, fn(&Profile) -> bool);
 
-/// What a seed may draw: over many runs all of it must come.
+/// The properties that a random profile may have. Each must occur at least once over many runs.
 pub const DRAWN: [Drawn; 43] = [
     ("calm", |profile| profile.calm),
     ("cluster of 1", |profile| profile.nodes == 1),
@@ -300,7 +298,7 @@ pub const DRAWN: [Drawn; 43] = [
 ];
 
 impl Limits {
-    /// Limits without extremes.
+    /// The default limits, with no extreme values.
     pub fn ordinary() -> Limits {
         Limits {
             election_timeout_ticks: 20,
@@ -368,19 +366,19 @@ impl Leases {
         Leases { drift_percent, without: if rng.chance(250) { rng.between(1, nodes) } else { 0 } }
     }
 
-    /// The weight of ambushes: none where no leader has a lease, and enough where one has. From chances of its own, so that the rest of a
-    /// run is drawn as ever.
+    /// Draws the weight of the fault `Ambush`: 0 without leases, otherwise high in half of the runs. A separate random generator keeps
+    /// the other settings unchanged.
     fn draw_ambush(self, rng: &mut Rng) -> u64 {
         if self.drift_percent > 0 { half(rng, |rng| rng.between(5, 50)) } else { 0 }
     }
 
-    /// At how many thousandths of true time the slowest and the fastest monotonic clock run that the bound allows.
+    /// The slowest and the fastest rate of a monotonic clock that the drift bound allows, in thousandths of true time.
     pub(crate) fn clock_bounds(self) -> (u64, u64) {
         let slowest = 1_000_000 / (1_000 + 5 * self.drift_percent);
         (slowest, slowest * (100 + self.drift_percent) / 100)
     }
 
-    /// At how many thousandths of true time a monotonic clock runs; often as slow or as fast as the bound allows.
+    /// Draws the rate of a monotonic clock, in thousandths of true time. It is often the slowest or fastest rate that the drift bound allows.
     pub(crate) fn draw_clock(self, rng: &mut Rng) -> u64 {
         let (slowest, fastest) = self.clock_bounds();
         match rng.below(4) {
@@ -408,14 +406,14 @@ impl Faults {
         }
     }
 
-    /// One member is hostile in half of the runs. From chances of its own, so that the rest of a run is drawn as ever.
+    /// Enables forged messages from one member in half of the runs. A separate random generator keeps the other settings unchanged.
     fn with_hostile(mut self, rng: &mut Rng) -> Faults {
         let place = CLASSES.iter().position(|class| *class == Class::Hostile).expect("it is one of them");
         self.weights[place] = half(rng, |rng| rng.between(1, 10));
         self
     }
 
-    /// Leaders are cut off with long logs in half of the runs. From chances of its own, so that the rest of a run is drawn as ever.
+    /// In half of the runs, enables the fault that isolates a leader with many uncommitted entries. It uses a separate random generator.
     fn with_foreign_logs(mut self, rng: &mut Rng) -> Faults {
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
             if *class == Class::ForeignLog {
@@ -425,7 +423,7 @@ impl Faults {
         self
     }
 
-    /// Members change in most runs, not in half of them only. Once they have, no disk is damaged any more: the other runs are for that.
+    /// Enables membership changes in most runs. No disk is damaged after a membership change, so the remaining runs get more disk faults.
     fn with_members_or_damage(mut self, rng: &mut Rng) -> Faults {
         let mut changes = false;
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
@@ -435,7 +433,7 @@ impl Faults {
             changes |= *class == Class::Members && *weight > 0;
         }
         if !changes && rng.chance(400) {
-            // Older copies are put back only while no disk lacks anything else.
+            // An older copy of a disk is restored only while all disks are intact, so disable the other kinds of damage.
             self.damage_from_us = 0;
             for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
                 if class.damages() || *class == Class::Losses {
@@ -457,42 +455,42 @@ impl Faults {
     }
 }
 
-/// How many of 1,000 runs are calm.
+/// How many of 1,000 runs are calm: their only fault is that followers are down for a while.
 const CALM_PER_MILLE: u64 = 100;
 /// The mean duration of a sync in a calm run, in microseconds: long enough that entries wait for their commit most of the time.
 const CALM_SYNC_US: u64 = 3_000;
 
-/// How long clients pause in a busy calm run, and how long it lasts.
+/// For a calm run with high load: the mean pause of a client, and the length of the run, in microseconds.
 const BUSY_PAUSE_US: u64 = 500;
 const BUSY_US: u64 = 12 * SECOND_US;
 
-/// For how many seconds of virtual time faults strike.
+/// The bounds on the length of the fault phase, in seconds of virtual time.
 const FAULTY_S_MIN: u64 = 60;
 const FAULTY_S_MAX: u64 = 90;
 
 /// The shortest election timeout at which clocks that differ threefold still leave room for two heartbeats.
 const ELECTION_TICKS_MIN: u64 = 4;
 
-/// The mean pause of a client for each of its operations: some 50 in a second, together, are what a run can pay for.
+/// The mean pause of a client for each operation. All clients together send about 50 operations a second, which keeps runs cheap.
 const CLIENT_PAUSE_US: u64 = 80_000;
 
-/// For how long faults strike in the standard mix.
+/// The length of the fault phase in `Profile::standard`, in microseconds.
 const STANDARD_US: u64 = 20 * SECOND_US;
 
-/// The mean pause of a client in the standard mix.
+/// The mean pause of a client in `Profile::standard`, in microseconds.
 const STANDARD_PAUSE_US: u64 = 17_200;
 
-/// How late turns come at most in the standard mix, in microseconds.
+/// The maximum delay of a node's turn in `Profile::standard`, in microseconds.
 const STANDARD_TURN_DELAY_US: u64 = TURN_DELAY_US_LONG;
 
-/// After how many entries a snapshot is due in the standard mix.
+/// The number of entries after which a snapshot is due in `Profile::standard`.
 const STANDARD_SNAPSHOT_ENTRIES: u64 = 100;
 
-/// How late turns come at most, in microseconds: on a machine that has time for them, and on a busy machine.
+/// The maximum delay of a node's turn, in microseconds: on an idle machine, and (long) on a busy machine.
 const TURN_DELAY_US: u64 = 40;
 const TURN_DELAY_US_LONG: u64 = 2_000;
 
-/// The number of entries after which a snapshot is due where its bytes decide.
+/// The default number of entries after which a snapshot is due. It is so high that only the limit in bytes triggers snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1_000_000;
 
 /// The short time for which a client waits for an answer.
@@ -507,13 +505,13 @@ const SNAPSHOTS_BYTES: [u64; 6] = [1, 1, 1 << 10, 4 << 10, 16 << 10, 1 << 40];
 /// The bounds on clock drift with leases.
 const DRIFTS_PERCENT: [u64; 6] = [1, 10, 10, 25, 50, 100];
 
-/// The shortest piece of a snapshot: a small state has many.
+/// The smallest size of a snapshot piece, in bytes. With it even a small snapshot has many pieces.
 const PIECE_BYTES_MIN: usize = 64;
 
 /// A second of virtual time.
 pub const SECOND_US: u64 = 1_000_000;
 
-/// In a third of the runs the nodes are not all meant to lead alike.
+/// Draws random election priorities for the nodes in a third of the runs.
 fn draw_priorities(rng: &mut Rng) -> Vec<u8> {
     if !rng.chance(333) {
         return Vec::new();
@@ -521,31 +519,31 @@ fn draw_priorities(rng: &mut Rng) -> Vec<u8> {
     (0..5).map(|_| *rng.pick(&PRIORITIES).expect("the list is not empty")).collect()
 }
 
-/// Priorities: of a node that should never lead, of a node that may, and the highest.
+/// The election priorities to choose from: 0 (should never lead), 50 (may lead) and 100 (the highest).
 const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 
-/// How often a class strikes, beside the others.
+/// Draws the weight of a class of fault: its frequency relative to the other classes.
 #[expect(clippy::wildcard_enum_match_arm, reason = "some classes are drawn apart from the others")]
 fn draw_weight(class: Class, rng: &mut Rng, ambush: u64) -> u64 {
     match class {
         Class::Ambush => ambush,
-        // Drawn apart.
+        // The weights of these classes are drawn later, from separate random generators.
         Class::Hostile | Class::Absence | Class::ForeignLog => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }
 }
 
-/// A class that is on in half of the runs.
+/// Returns the result of `strength` in half of the runs, and 0 (disabled) otherwise.
 fn half(rng: &mut Rng, strength: impl FnOnce(&mut Rng) -> u64) -> u64 {
     if rng.chance(500) { strength(rng) } else { 0 }
 }
 
-/// The extreme in a sixth of the runs, else the ordinary.
+/// Returns `extreme` in a sixth of the runs, and `ordinary` otherwise.
 fn rarely(rng: &mut Rng, extreme: u64, ordinary: u64) -> u64 {
     if rng.chance(167) { extreme } else { ordinary }
 }
 
-/// Tables that evict answers while their clients still try, each in a quarter of the runs.
+/// Draws the limits for sessions and keys. In a quarter of the runs each limit is so small that replies are evicted while clients still retry.
 fn draw_tables(rng: &mut Rng) -> SessionLimits {
     let ordinary = SessionLimits::default();
     let mut few = |most: u64, ordinary: usize| match rng.chance(250) {
@@ -561,16 +559,16 @@ fn draw_tables(rng: &mut Rng) -> SessionLimits {
     }
 }
 
-/// Fewer keys than this are few: clients make more of them within the time for which a copy of a request may be under way.
+/// The upper bound for a small table of keys. Clients fill such a table while a duplicate request may still be in flight.
 const KEYS_FEW_MAX: usize = 100;
-/// Fewer sessions than this are few: there are up to eight clients.
+/// The upper bound for a small table of sessions. A run has up to eight clients.
 const SESSIONS_FEW_MAX: usize = 12;
-/// Fewer bytes of replies than this are few.
+/// The upper bound for a small limit on the bytes of stored replies.
 const REPLIES_BYTES_FEW_MAX: usize = 2_000;
-/// Fewer replies than this are few.
+/// The upper bound for a small limit on the stored replies of one session.
 const REPLIES_FEW_MAX: u64 = 6;
 
-/// The extreme in a third of the runs, else the ordinary.
+/// Returns `small` in a third of the runs, and `ordinary` otherwise.
 fn small_or(rng: &mut Rng, small: usize, ordinary: usize) -> usize {
     if rng.chance(333) { small } else { ordinary }
 }

@@ -4,8 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// An event's place in time, as one number, because the queue does nothing but compare: when it happens (64 bits), what the seed drew (32),
-/// which decides the order of events of the same microsecond, and where it waits (32), which no two have in common.
+/// The sort key of an event, packed into one number for fast comparison: the time (64 bits), a random tie-breaker for events of the
+/// same microsecond (32 bits), and the unique position at which the event is stored (32 bits).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Scheduled(u128);
 
@@ -22,31 +22,31 @@ impl Scheduled {
         usize::try_from(self.0 & u128::from(u32::MAX)).expect("32 bits make a place in memory")
     }
 
-    /// The slot of its time, counted from the beginning of the run.
+    /// The number of the event's time slot, counted from the beginning of the run.
     fn slot(self) -> u64 {
         self.at_us() / SLOT_US
     }
 }
 
-/// All that is scheduled. Invariant: what stands in the ring belongs to the slots from `first` on, one round of them, and all else is later.
+/// The scheduled events. Invariant: the ring holds the events of `SLOTS` time slots starting at `first`, and the heap holds all later events.
 #[derive(Debug)]
 pub(crate) struct Queue {
     /// The slot with which the ring begins.
     first: u64,
     ring: Vec<Vec<Scheduled>>,
-    /// Which places of the ring hold anything, a bit for each.
+    /// A bitmap of the ring's non-empty slots.
     filled: [u64; WORDS],
     later: BinaryHeap<Reverse<Scheduled>>,
 }
 
 impl Queue {
-    /// Nothing is scheduled.
+    /// An empty queue.
     pub(crate) fn new() -> Queue {
         let ring = (0..SLOTS).map(|_| Vec::new()).collect();
         Queue { first: 0, ring, filled: [0; WORDS], later: BinaryHeap::new() }
     }
 
-    /// Schedules one more, which is not earlier than the last taken event.
+    /// Adds an event. It must not be earlier than the last event that was removed.
     pub(crate) fn push(&mut self, scheduled: Scheduled) {
         assert!(scheduled.slot() >= self.first, "nothing is scheduled in the past");
         if scheduled.slot() < self.first + SLOTS {
@@ -56,7 +56,7 @@ impl Queue {
         }
     }
 
-    /// Takes the next one, if it happens before `until_us`.
+    /// Removes and returns the earliest event, if it happens before `until_us`.
     pub(crate) fn pop_before(&mut self, until_us: u64) -> Option<Scheduled> {
         let place = match self.nearest() {
             Some(place) => place,
@@ -82,7 +82,7 @@ impl Queue {
         Some(next)
     }
 
-    /// Lets the ring begin with this slot: later events that belong into it now move there.
+    /// Advances the ring to begin at `slot`, and moves the events that it now covers from the heap into the ring.
     fn begin_at(&mut self, slot: u64) {
         self.first = slot;
         while let Some(Reverse(next)) = self.later.peek()
@@ -100,7 +100,7 @@ impl Queue {
         self.filled[place / 64] |= 1 << (place % 64);
     }
 
-    /// The place of the first slot in which there is anything.
+    /// The position in the ring of the earliest non-empty slot.
     fn nearest(&self) -> Option<usize> {
         let begin = place_in_ring(self.first);
         let (word, bit) = (begin / 64, begin % 64);
@@ -108,7 +108,7 @@ impl Queue {
         if ahead != 0 {
             return Some(begin + ahead.trailing_zeros() as usize);
         }
-        // The word in which the ring begins comes last once more, with the places before its beginning.
+        // The ring wraps around, so the first word of the bitmap is checked again at the end, for its bits before `begin`.
         (1..=WORDS).map(|step| (word + step) % WORDS).find_map(|word| {
             let bits = self.filled[word];
             (bits != 0).then(|| word * 64 + bits.trailing_zeros() as usize)
@@ -122,7 +122,7 @@ fn place_in_ring(slot: u64) -> usize {
 
 /// How many slots the ring has.
 const SLOTS: u64 = 256;
-/// The words of its bits.
+/// The number of 64-bit words in the bitmap of non-empty slots.
 const WORDS: usize = 4;
 /// How long a slot is, in microseconds: an event or two fall into it.
 const SLOT_US: u64 = 16;
@@ -138,7 +138,7 @@ mod tests {
         let (mut queue, mut heap) = (Queue::new(), BinaryHeap::new());
         let mut now_us = 0;
         for round in 0..200_000_u32 {
-            // More and fewer by turns, down to none at all.
+            // The queue alternately grows and shrinks, and is sometimes empty.
             if rng.chance(if round / 1_000 % 2 == 0 { 520 } else { 480 }) {
                 let reach_us =
                     *rng.pick(&[0, 1, 40, 1_000, 5_000, 100_000, 10_000_000]).expect("it has some");

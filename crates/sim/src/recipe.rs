@@ -1,5 +1,5 @@
-//! Which run it is: a seed, and what stands in place of what the seed draws. Its text is the options of `run`, `replay` and `shrink`; a
-//! failing run is told, kept in the corpus and made smaller as such a line.
+//! A recipe identifies a run: a seed, and overrides for the settings that the seed draws. Its text form is the options of `run`,
+//! `replay` and `shrink`. Failure reports and the corpus use that form.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,41 +9,41 @@ use crate::profile::Profile;
 use crate::trace::TraceMode;
 use crate::world::{Drill, World};
 
-/// A run.
+/// The seed and the options that reproduce a run.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Recipe {
-    /// Decides all that the rest leaves open.
+    /// The seed. It decides every setting that the other fields do not override.
     pub seed: u64,
-    /// The standard mix of faults instead of the drawn one.
+    /// Whether to use `Profile::standard` instead of a random profile.
     pub standard: bool,
-    /// How many nodes.
+    /// Overrides the number of nodes.
     pub nodes: Option<u64>,
-    /// How many clients.
+    /// Overrides the number of clients.
     pub clients: Option<u32>,
     /// How many operations each client begins at most.
     pub operations: Option<u64>,
     /// When faults end and healing begins, in microseconds of virtual time.
     pub until_us: Option<u64>,
-    /// The knobs that stay as drawn; all others are plain.
+    /// If set, only the named settings (`knobs.rs`) keep their random values. The others are reset to their defaults.
     pub knobs: Option<BTreeSet<&'static str>>,
-    /// The faults that strike, by number.
+    /// If set, only the faults with these numbers are injected.
     pub only: Option<BTreeSet<u64>>,
-    /// It fails on purpose.
+    /// Makes the run fail on purpose, to test how failures are reported.
     pub drill: Option<Drill>,
     /// The name of a planted bug.
     pub planted: Option<String>,
 }
 
 impl Recipe {
-    /// The run of this seed as it is drawn.
+    /// The run of `seed`, without overrides.
     pub fn new(seed: u64) -> Recipe {
         Recipe { seed, ..Recipe::default() }
     }
 
-    /// Takes an option of a recipe, with its value, from the front of `words`. False if another word stands there.
+    /// Consumes one recipe option and its value from the front of `words`. Returns false if the first word is not a recipe option.
     ///
     /// # Errors
-    /// In words, when the value is missing or is none.
+    /// When the value of the option is missing or invalid.
     pub fn take(&mut self, words: &mut &[&str]) -> Result<bool, String> {
         let Some((option, rest)) = words.split_first() else { return Ok(false) };
         if *option == "--standard" {
@@ -91,10 +91,10 @@ impl Recipe {
         if empty { Err(wrong()) } else { Ok(true) }
     }
 
-    /// Reads what [`Display`](fmt::Display) wrote.
+    /// Parses a recipe in the format of its [`Display`](fmt::Display) output.
     ///
     /// # Errors
-    /// In words, when a word is no option of a recipe, or no seed is named.
+    /// When an option is unknown or invalid, or `--seed` is missing.
     pub fn parse(text: &str) -> Result<Recipe, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let mut recipe = Recipe::default();
@@ -122,13 +122,13 @@ impl Recipe {
         profile
     }
 
-    /// The knobs that are not plain.
+    /// The names of the settings (`knobs.rs`) that differ from their defaults.
     pub fn turned(&self) -> Vec<&'static str> {
         let profile = self.profile();
         KNOBS.into_iter().filter(|knob| knob.is_turned(&profile)).map(|knob| knob.name).collect()
     }
 
-    /// The world before its first event.
+    /// Builds the simulation for this recipe, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
         let world = World::with_profile(self.seed, self.profile(), trace).with_drill(self.drill);
         match &self.only {
@@ -137,7 +137,7 @@ impl Recipe {
         }
     }
 
-    /// The command that does something with this run.
+    /// The `cargo run` command line that executes the subcommand `verb` on this run.
     pub fn command(&self, verb: &str) -> String {
         let features = if self.planted.is_some() { " --features planted" } else { "" };
         format!("cargo run --release -p quorate-sim{features} -- {verb} {self}")
@@ -196,13 +196,13 @@ fn or_none(list: String) -> String {
     if list.is_empty() { "none".into() } else { list }
 }
 
-/// Microseconds as seconds, without zeros that say nothing.
+/// Formats microseconds as seconds, without trailing zeros.
 fn seconds(us: u64) -> String {
     let text = format!("{}.{:06}", us / SECOND_US, us % SECOND_US);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// `12s` or `12.345s`, to the microsecond.
+/// Parses a time such as `12s` or `12.345s` into microseconds.
 fn micros(text: &str) -> Option<u64> {
     let text = text.strip_suffix('s')?;
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
@@ -217,5 +217,5 @@ fn micros(text: &str) -> Option<u64> {
 
 const SECOND_US: u64 = crate::profile::SECOND_US;
 
-/// The largest cluster that is drawn.
+/// The maximum number of initial nodes in a run.
 const NODES_MAX: u64 = 5;

@@ -1,5 +1,5 @@
-//! Writes down what the clients of a run did and saw, as a history that can be judged without trust in any log index. A
-//! value that moves a declared machine is two operations at once: one on a list, one on an instance.
+//! Records the calls and answers of all clients as a history for the linearizability check, which trusts no log index. An append with
+//! a command for a declared machine counts as two operations: one on a list, one on an instance.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::request::ClientId;
 #[derive(Debug, Default)]
 pub struct Recorder {
     history: History,
-    /// The number of each instance that was named.
+    /// Maps the id of each instance to its object number in the history.
     instances: BTreeMap<String, u64>,
 }
 
@@ -24,7 +24,7 @@ impl Recorder {
     /// A client begins to append.
     pub fn on_append(&mut self, client: ClientId, append: &Append) {
         self.history.call(process(client), list(append.client), Call::Append(append.value));
-        // Jobs have a check of their own.
+        // Job commands are not recorded, because `check/jobs.rs` checks them.
         let command = append.command.as_ref().filter(|command| !is_job(command));
         let asked = if let Some(Command::Create { id, .. }) = command {
             Some((id, Call::Create))
@@ -41,7 +41,7 @@ impl Recorder {
         }
     }
 
-    /// It is answered.
+    /// Records the answer to a client's append.
     pub fn on_appended(&mut self, client: ClientId, appended: &Appended) {
         self.history.answer(process(client), Answer::Number(appended.position));
         if self.history.is_open(machine_process(client)) {
@@ -55,7 +55,7 @@ impl Recorder {
         self.history.call(process(client), list(number), Call::Read);
     }
 
-    /// It is told.
+    /// Records the list length that a client's read returned.
     pub fn on_read_answered(&mut self, client: ClientId, len: usize) {
         self.history.answer(process(client), Answer::Number(len as u64));
     }
@@ -69,10 +69,10 @@ impl Recorder {
         }
     }
 
-    /// Judges the history, with every list as it stands at the end: `false` when the judge came to no verdict.
+    /// Adds a final read of every list, and checks that the history is linearizable. Returns `false` if the search reached its step limit.
     ///
     /// # Errors
-    /// When no order explains what the clients saw.
+    /// When the history is not linearizable.
     pub fn check_final(&mut self, clients: u32, state: &Ledger) -> Result<bool, Violation> {
         for number in 0..=clients {
             self.history.call(LAST_READER, list(number), Call::Read);
@@ -86,7 +86,7 @@ fn process(client: ClientId) -> u64 {
     u64::from(client.0) * 2
 }
 
-/// The machine of a value is moved in the same breath, but is an operation of its own.
+/// The process id in the history for a client's commands to declared machines. They run at the same time as its appends, so they need their own id.
 fn machine_process(client: ClientId) -> u64 {
     u64::from(client.0) * 2 + 1
 }
@@ -130,8 +130,8 @@ fn phase(state: &str) -> Option<Phase> {
     }
 }
 
-/// Reads every list when all is over. No client has this number.
+/// The process id in the history for the final read of every list. No client has this id.
 const LAST_READER: u64 = 0;
 
-/// The deadline of each object: far above what the histories of runs need.
+/// The step limit of the linearizability search for each object. Normal runs need far fewer steps.
 const STEPS_MAX: u64 = 2_000_000;

@@ -19,7 +19,7 @@ impl fmt::Display for ClientId {
 /// An operation of a client. All repetitions of its request have the same name.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct RequestName {
-    /// The client.
+    /// The client that sends the operation.
     pub client: ClientId,
     /// The number of the operation, from 1.
     pub operation: u64,
@@ -37,7 +37,7 @@ pub struct Request {
 /// A command or a read.
 #[derive(Clone, Debug)]
 pub enum RequestKind {
-    /// A command.
+    /// A proposal of a command.
     Propose(CommandEnvelope),
     /// A linearizable read of the length of a list.
     Read {
@@ -51,7 +51,7 @@ pub enum RequestKind {
 pub struct Response {
     /// The operation that is answered.
     pub request: RequestName,
-    /// The result.
+    /// The result of the request.
     pub kind: ResponseKind,
 }
 
@@ -71,7 +71,7 @@ pub enum ResponseKind {
     },
 }
 
-/// The client id of the scouts (`scouts.rs`), and the number of the list to which they append.
+/// The client id of the requests that faults send (`scouts.rs`), and the number of the list to which they append.
 pub const SCOUTS: ClientId = ClientId(u32::MAX);
 
 /// The time that a request takes to a node, and a response to a client, in microseconds.

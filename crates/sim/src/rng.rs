@@ -1,4 +1,4 @@
-//! Chance that is the same on every machine for ever: SplitMix64 spreads a seed, xoshiro256** draws from it. Own code,
+//! Random numbers that are the same on every machine for ever: SplitMix64 spreads a seed, xoshiro256** draws from it. Own code,
 //! because a generator that changes with a library's version would turn every failing seed in the corpus into another run.
 
 /// A generator of pseudo-random numbers (xoshiro256**, Blackman and Vigna 2018).
@@ -17,8 +17,8 @@ impl Rng {
         Rng { state }
     }
 
-    /// The generator of one concern of a run. Each concern has its own, so that a fault that is switched off does not
-    /// reshuffle all the others: a failing run can be made smaller and still fail the same way.
+    /// A separate generator for the part of a run called `name`. Disabling one fault then does not change the random numbers of other
+    /// parts, so a failing run can be shrunk and still fail in the same way.
     pub fn stream(seed: u64, name: &str) -> Rng {
         Rng::new(hash_bytes(hash_word(HASH_START, seed), name.as_bytes()))
     }
@@ -62,10 +62,9 @@ impl Rng {
         self.below(1000) < per_mille
     }
 
-    /// A number that is exponentially distributed, roughly, with this mean: geometric halvings of the range, by integers
-    /// only. Never above 16 times the mean.
+    /// A random number with roughly an exponential distribution and the given mean, computed with integers only. Never above 16 times the mean.
     pub fn exponential(&mut self, mean: u64) -> u64 {
-        // Each leading zero bit halves the chance: the sum of that many half-lives and a uniform rest.
+        // Each further leading zero bit is half as likely. The result is one half-life for each such bit, plus a uniform remainder.
         let half_lives = u64::from(self.next_u64().leading_zeros()).min(20);
         let half_life = mean.saturating_mul(7) / 10;
         half_lives * half_life + self.below(half_life + 1)
@@ -81,17 +80,17 @@ impl Rng {
     }
 }
 
-/// Where a running hash starts.
+/// The initial value of a running hash.
 pub const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// A running hash that has taken in one more number. For fingerprints of traces and states, not against an adversary.
+/// Adds a number to a running hash. For fingerprints of traces and states, not against an adversary.
 #[must_use]
 pub fn hash_word(hash: u64, word: u64) -> u64 {
     let mut mixed = hash ^ word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     split_mix(&mut mixed)
 }
 
-/// A running hash that has taken in these bytes and their length.
+/// Adds `bytes` and their length to a running hash.
 #[must_use]
 pub fn hash_bytes(hash: u64, bytes: &[u8]) -> u64 {
     let mut running = hash_word(hash, bytes.len() as u64);

@@ -1,5 +1,4 @@
-//! Damage on purpose: what a disk does to the record of one entry, or to one file. It looks for the record as a stranger would, by the bytes
-//! of its header, and knows nothing else of the log.
+//! Damages the record of one log entry on a simulated disk. The record is found by the bytes of its header, without using the code of the log.
 
 use quorate_core::types::EntryId;
 
@@ -10,23 +9,23 @@ use crate::rng::Rng;
 /// How the record of an entry is damaged.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Rot {
-    /// A bit changes.
+    /// One bit of the record is flipped.
     Bit,
-    /// A write to one of its sectors was lost: it reads as zeros.
+    /// One sector of the record reads as zeros, as after a lost write.
     LostSector,
-    /// A write meant for another place of the file landed on one of its sectors.
+    /// One sector of the record holds the bytes of another sector, as after a misdirected write.
     ForeignSector,
 }
 
-/// All ways.
+/// All kinds of damage to a record.
 pub const ROTS: [Rot; 3] = [Rot::Bit, Rot::LostSector, Rot::ForeignSector];
 
 impl Rot {
-    /// Damages the newest record of this entry, and says in which file. None if the disk holds none.
+    /// Damages the newest record of the entry `id`. Returns the file name, or `None` if the disk has no such record.
     pub fn strike(self, disk: &SimDisk, id: EntryId, rng: &mut Rng) -> Option<String> {
         let (name, mut bytes, at, len) = find(disk, id)?;
         match self {
-            // In the header behind the id or in the body, so that the record can still be found.
+            // Flip a bit after the entry id, in the header or the body, so that the record can still be found.
             Rot::Bit => {
                 let offset = usize::try_from(rng.below((len - TIME_AT) as u64)).expect("a record is small");
                 bytes[at + TIME_AT + offset] ^= 1 << rng.below(8);
@@ -49,7 +48,7 @@ impl Rot {
     }
 }
 
-/// The file in which the newest record of an entry stands.
+/// The name of the file that holds the newest record of an entry.
 pub fn file_of(disk: &SimDisk, id: EntryId) -> Option<String> {
     find(disk, id).map(|(name, ..)| name)
 }
@@ -74,7 +73,7 @@ fn find(disk: &SimDisk, id: EntryId) -> Option<(String, Vec<u8>, usize, usize)> 
     })
 }
 
-/// Where the parts of a record's header stand; `docs/log-format.md` has the picture.
+/// The offsets of the fields in a record's header; see `docs/log-format.md`.
 const KIND_AT: usize = 8;
 const ID_AT: usize = 16;
 const TIME_AT: usize = 32;

@@ -1,6 +1,6 @@
-//! A running node: the replica, the log over the simulated disk, and the applier, all as they ship. This file is what the
-//! async switchboard is in production: it carries effects out and feeds what comes of them back in. Taking inputs, writing,
-//! syncing and applying are events of their own with delays of their own, so that a crash can fall between any two.
+//! A running node: the production replica, log and applier, over the simulated disk. This file replaces the async switchboard: it
+//! executes effects and feeds their results back as inputs. Turns, writes, syncs and applies are separate events with their own
+//! delays, so a crash can happen between any two.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,13 +39,13 @@ use crate::{levels, settings, store, words};
 mod greeted;
 mod handshakes;
 
-/// What dies in a crash.
+/// The in-memory state of a running node. It is lost in a crash.
 pub(crate) struct Running {
     pub(crate) life: Life,
     replica: Replica,
     pub(crate) log: Log<SimDisk>,
     pub(crate) disk: SimDisk,
-    /// Which store this is, and which stores of its peers it has met.
+    /// The incarnation of this node, and the incarnations that it has recorded for its peers.
     identity: Identity<SimDisk>,
     pub(crate) applier: Applier<Host>,
     inbox: VecDeque<Input>,
@@ -58,15 +58,15 @@ pub(crate) struct Running {
     pub(crate) log_is_busy: bool,
     /// The prepared file of the next segment, on its way to the log; `Some(None)` if the disk had no space for it.
     pub(crate) spare: Option<Option<Spare<SimFile>>>,
-    /// A write found no room, and the core has not heard of it yet.
+    /// Whether new writes are dropped: a write failed on a full disk, and the core has not reacted to that yet.
     pub(crate) refuses: bool,
-    /// That write, until the sync of the writes before it has returned.
+    /// The first write that failed on a full disk. It is reported to the core after the earlier writes are synced.
     pub(crate) refused: Option<WriteNumber>,
     to_apply: VecDeque<ToApply>,
     applier_is_busy: bool,
     /// How many of the state's fingerprints have been compared with the other nodes'.
     pub(crate) fingerprints_seen: usize,
-    /// How much of what the state has observed was held against the model.
+    /// How many of the state machine's job records have been compared with the model in `check/jobs.rs`.
     pub(crate) observed_seen: usize,
     /// How many answers of the user's machine have been compared with the other nodes'.
     told_seen: usize,
@@ -77,14 +77,14 @@ pub(crate) struct Running {
     ticket_last: u64,
     /// How many reads have been counted: by the lease, and by rounds.
     reads_counted: (u64, u64),
-    /// How many reads by rounds were checked.
+    /// How many reads confirmed by heartbeat rounds have been checked.
     reads_checked: u64,
     status_line: String,
     /// A peer knows a newer process of this node.
     is_superseded: bool,
-    /// What a node on an older copy of its disk has heard of that.
+    /// Tracks whether peers have warned the node that it runs on an older copy of its disk.
     greeted: Greeted,
-    /// The last vote that it asked to be written.
+    /// The last vote that the node asked the log to write: term and candidate.
     voted: Option<(Term, NodeId)>,
 }
 
@@ -103,20 +103,20 @@ pub(crate) struct SnapshotWork {
     pub(crate) incoming: Option<Incoming<SimDisk>>,
 }
 
-/// Whether the node goes on.
+/// Whether the node stops after a piece of work, and why.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Stopped {
-    /// It does.
+    /// The node keeps running.
     No,
-    /// Its disk failed: it stops by itself.
+    /// The node stops because its disk failed.
     Disk,
-    /// It runs on an older copy of its disk, no node has told it, and it is about to give a vote that it must not give.
+    /// The simulator stops the node: it runs on an older copy of its disk, no peer has warned it, and it is about to give an unsafe vote.
     Unaware,
     /// Peers know a newer process of this node: it stops by itself.
     Superseded,
-    /// It loses its power at this very point.
+    /// The node loses power now.
     Power,
-    /// Its binary does not understand what the cluster does: it stops by itself.
+    /// The node stops because its binary does not support the cluster's feature level.
     Level,
 }
 
@@ -124,9 +124,9 @@ pub(crate) enum Stopped {
 pub(crate) enum NotStarted {
     /// The log did not open.
     Disk(LogError),
-    /// The log opened, and what it gave back breaks a rule.
+    /// The log opened, but the recovered data breaks a rule.
     Broken(Violation),
-    /// The binary of this life does not understand the state that it found.
+    /// The node's binary does not support the feature level of the stored data.
     Level,
 }
 
@@ -138,7 +138,7 @@ enum ToApply {
 }
 
 impl Running {
-    /// Opens the log and starts from what it holds. `incarnation` names the store if it is new.
+    /// Opens the log and starts the node from it. `incarnation` is used only if the data folder is new.
     pub(crate) fn start(
         life: Life,
         disk: SimDisk,
@@ -219,7 +219,7 @@ impl Running {
         self.replica.raft()
     }
 
-    /// Whether its disk has lost something that is not back.
+    /// Whether the node has damaged entries or a lost snapshot that are not repaired yet.
     pub(crate) fn is_damaged(&self) -> bool {
         let status = self.raft().status();
         status.damaged_len > 0 || status.state_lost
@@ -229,14 +229,14 @@ impl Running {
         self.applier.state().ledger()
     }
 
-    /// Puts an input into the inbox, behind the ticks that passed before it, and lets a turn come.
+    /// Puts the elapsed ticks and then `input` into the inbox, and schedules a turn.
     pub(crate) fn take(&mut self, scene: &mut Scene, input: Input) {
         self.take_ticks(scene);
         self.inbox.push_back(input);
         self.wake(scene);
     }
 
-    /// An alarm rings: if a deadline has come, so does a turn.
+    /// Handles a timer alarm: schedules a turn if the node's deadline is reached.
     pub(crate) fn on_alarm(&mut self, scene: &mut Scene) {
         if self.timer.rings(scene) {
             self.take_ticks(scene);
@@ -290,7 +290,7 @@ impl Running {
         self.take(scene, Input::Cluster { ticket, request });
     }
 
-    /// Steps what waits, then carries out what comes of it.
+    /// Runs one turn: gives the queued inputs to the replica, runs the checks, and executes the effects.
     pub(crate) fn turn(&mut self, scene: &mut Scene, now: Now) -> Result<Stopped, Violation> {
         self.turn_is_due = false;
         self.take_ticks(scene);
@@ -371,7 +371,7 @@ impl Running {
         Ok(())
     }
 
-    /// Counts how reads were confirmed, where there are leases.
+    /// In runs with leases, counts whether reads were confirmed by the lease or by a heartbeat round.
     fn count_reads(&mut self, scene: &mut Scene) {
         let metrics = self.replica.metrics();
         let reads = (metrics.reads_by_lease, metrics.reads_by_round);
@@ -384,7 +384,7 @@ impl Running {
         self.reads_counted = reads;
     }
 
-    /// Adds a line when the node's own line has changed.
+    /// Adds the node's status line to the trace if the status has changed.
     fn trace_turn(&mut self, scene: &mut Scene) {
         if scene.trace.is_on() {
             let line = self.replica.raft().status().to_string();
@@ -407,7 +407,7 @@ impl Running {
                 scene.mark(node, || words::write(&write));
                 self.refuses &= !write.after_refusal;
                 if self.refuses {
-                    // Handed out before the core heard of it.
+                    // The core issued this write before it learned that the disk is full, so the write is dropped.
                     scene.checks.on_no_room(node, write.number);
                 } else {
                     self.writes.push_back(write);
@@ -451,7 +451,7 @@ impl Running {
                 scene.count(describe_answer(is_transfer, &result));
             }
             Effect::StartAbove { known } => {
-                // If the disk fails it is refused again.
+                // If the new start number cannot be written, the peer refuses the node again.
                 if self.identity.start_above(known, scene.delays.next_u64()).is_ok() {
                     self.connect(scene);
                 }
@@ -461,13 +461,12 @@ impl Running {
                 self.is_superseded = true;
             }
             Effect::Traced(_) => {}
-            // Every node can reach every other one here.
             Effect::Fact(fact) => self.note_fact(scene, &fact)?,
         }
         Ok(())
     }
 
-    /// The state machine differs from that of peers. A hostile member reports a state that no node has.
+    /// Handles a report that the node's state differs from that of peers. This breaks a rule, unless the hostile member forged its state hash.
     fn note_difference(
         &self,
         scene: &mut Scene,
@@ -475,7 +474,7 @@ impl Running {
         from: &[NodeId],
         outvoted: bool,
     ) -> Result<(), Violation> {
-        // A voter that decides alone is believed.
+        // If the cluster has a single voter, the state hash of that voter is trusted, so it may outvote this node.
         let is_bearable = !outvoted || self.replica.raft().membership().voters.len() == 1;
         if is_bearable && from.iter().all(|peer| scene.hostile == Some(*peer)) {
             scene.count("hostile: forged state marks");
@@ -488,7 +487,7 @@ impl Running {
     fn note_fact(&self, scene: &mut Scene, fact: &Fact) -> Result<(), Violation> {
         let node = self.life.node;
         if let Fact::Ignored { from, reason } = fact
-            // Other nodes also answer to the hostile member, in whose name an attacker has asked.
+            // The hostile member may refuse messages too: it receives the responses to requests that the attacker forged in its name.
             && scene.hostile.is_none_or(|hostile| hostile != *from && hostile != node)
         {
             let what = format!("{node} refuses a message of {from}: {reason}");
@@ -503,7 +502,7 @@ impl Running {
         Ok(())
     }
 
-    /// The log says where the wanted entries stand. They are read later, while the writer goes on.
+    /// Looks up the positions of the wanted entries in the log. The entries are read in a later event, while writes continue.
     pub(crate) fn plan(&mut self, scene: &mut Scene, wanted: Fetch) -> Stopped {
         let Fetch { purpose, from, through, bytes_max } = wanted;
         match self.log.plan(from, through, bytes_max) {
@@ -511,17 +510,17 @@ impl Running {
                 let delay = scene.delays.between(50, 2_000);
                 scene.after(delay, Event::Work(self.life, Work::FetchRead { purpose, plan: Box::new(plan) }));
             }
-            // A snapshot holds what they did.
+            // The wanted entries have been compacted.
             None if from <= self.log.base().index => {
                 self.take(scene, Input::Fetched { purpose, entries: Vec::new() });
             }
-            // The entries wait for the log worker themselves.
+            // The wanted entries are not written yet: retry later.
             None => scene.after(1_000, Event::Work(self.life, Work::FetchPlan(wanted))),
         }
         Stopped::No
     }
 
-    /// Entries come back from the log.
+    /// Reads the planned entries from the log and gives them to the replica.
     pub(crate) fn read_back(&mut self, scene: &mut Scene, purpose: FetchPurpose, plan: &ReadPlan) -> Stopped {
         match plan.read(&self.disk) {
             Ok(entries) => {
@@ -589,7 +588,7 @@ impl Running {
         Ok(Stopped::No)
     }
 
-    /// Holds what the user's machine said, if there is one, against what it said elsewhere.
+    /// Compares the replies and states of the user's state machine, if there is one, with those on other nodes.
     fn compare_guest(&mut self, scene: &mut Scene) -> Result<(), Violation> {
         let (Some(guests), Some(guest)) = (&mut scene.guests, self.applier.state().guest()) else {
             return Ok(());
@@ -625,7 +624,7 @@ impl Running {
         self.trace_message(scene, to, message, arrivals);
         let Arrivals { first: Some(first_us), copy } = arrivals else { return Ok(()) };
         let arrival = |body| Event::Arrive { from: self.life, to, kind, body, sent_us, incarnation };
-        // A body without other owners is cheaper to come by than to copy, and nearly all arrive once.
+        // Clone the body only for a duplicate: a move is cheaper, and nearly all messages arrive once.
         let repeated = copy.map(|copy_us| (copy_us, body.clone()));
         scene.at(first_us, arrival(body));
         if let Some((copy_us, body)) = repeated {

@@ -16,7 +16,7 @@ use crate::request::ClientId;
 use crate::rng::{HASH_START, Rng, hash_word};
 use crate::trace::Trace;
 
-/// What every part of a run shares.
+/// The state that all parts of a run share.
 #[derive(Debug)]
 pub struct Scene {
     /// Virtual time in microseconds.
@@ -27,42 +27,41 @@ pub struct Scene {
     pub voters: Vec<NodeId>,
     /// All nodes that there are, in order: present, former and future members.
     pub nodes: Vec<NodeId>,
-    /// The member in whose name an attacker speaks, once that has begun.
+    /// The member in whose name an attacker forges messages; `None` before the first attack.
     pub hostile: Option<NodeId>,
-    /// Whether the members have been asked to change: from then on nothing is damaged for good, since it is unknown beforehand
-    /// how many of the final voters that would strike.
+    /// Whether a membership change has been requested. After that no disk is damaged, because the damage might hit too many of the final voters.
     pub members_change: bool,
-    /// The network.
+    /// The simulated network between the nodes.
     pub network: Network,
     /// The nodes of which two processes run.
     pub(crate) doubles: Doubles,
-    /// The checks.
+    /// The safety and liveness checks, with their history.
     pub checks: Checks,
-    /// What the machines of a user said, if there are any.
+    /// The recorded replies and states of the user's state machine, if the run has one.
     pub(crate) guests: Option<Guests>,
-    /// What the clients did and saw.
+    /// The history of the clients' calls and answers.
     pub recorder: Recorder,
-    /// The lines.
+    /// The text trace of the run.
     pub trace: Trace,
-    /// Delays of turns, disks and appliers.
+    /// The random generator for the delays of turns, disks and appliers.
     pub delays: Rng,
-    /// How often each named thing happened.
+    /// The event counters of the run, by name.
     pub counters: BTreeMap<&'static str, u64>,
     /// Until when a node's disk is slow.
     pub slow_disks: BTreeMap<NodeId, u64>,
-    /// What stands for the order of all events so far.
+    /// A running hash of the times and the order of all events so far.
     pub order: u64,
     faulty: bool,
     queue: Queue,
-    /// What will happen, at the places that the queue names: small things are moved about in the queue, large ones stay.
+    /// The scheduled events. The queue holds only positions in this list, so it never moves the large events themselves.
     events: Vec<Option<Waiting>>,
-    /// The places that are free.
+    /// The unused positions in `events`.
     free: Vec<u32>,
     tie: Rng,
     scheduled_len: u64,
 }
 
-/// What waits for its time, with its number among all that were ever scheduled.
+/// A scheduled event with its sequence number.
 #[derive(Debug)]
 struct Waiting {
     number: u64,
@@ -70,7 +69,7 @@ struct Waiting {
 }
 
 impl Scene {
-    /// Nothing has happened yet.
+    /// The shared state at the start of a run: time 0 and no events.
     pub fn new(seed: u64, profile: Profile, network: Network, trace: Trace) -> Scene {
         let voters: Vec<NodeId> = (1..=profile.nodes).map(NodeId::new).collect();
         Scene {
@@ -99,8 +98,8 @@ impl Scene {
         }
     }
 
-    /// The nodes that clients ask: all; and of members that change, once the faults are over, those that are members now. A removed node
-    /// cannot know that the others go on without it: an operator takes it from the list.
+    /// The nodes to which clients send requests. Normally all nodes; after the fault phase of a run with membership changes, only the
+    /// current members. A removed node may not know of its removal, so an operator takes it off the clients' list.
     pub fn asked(&self) -> Vec<NodeId> {
         let members: Vec<NodeId> = if self.members_change && self.now_us >= self.profile.faulty_us {
             self.checks.members().into_iter().collect()
@@ -147,7 +146,7 @@ impl Scene {
         self.faulty
     }
 
-    /// Ends all faults for good: the network loses nothing more, and no link is cut.
+    /// Ends all faults permanently: the network loses nothing more, and no link is cut.
     pub fn end_faults(&mut self) {
         self.faulty = false;
         self.network.heal();
@@ -166,7 +165,7 @@ impl Scene {
         self.profile.faults.sync_mean_us
     }
 
-    /// Counts one more of a named thing.
+    /// Increments the counter named `what`.
     pub fn count(&mut self, what: &'static str) {
         *self.counters.entry(what).or_default() += 1;
     }

@@ -1,5 +1,5 @@
-//! Reads and writes without a client, to test both sides of a fault that lasts for milliseconds, as many as needed. A client has one
-//! operation open at a time, and would still wait for an answer of before.
+//! Scouts: reads and writes that a fault sends directly, to probe both sides of a partition that lasts only milliseconds. Normal
+//! clients cannot do that: each has one operation open at a time, and may still wait for an earlier answer.
 
 use std::collections::BTreeMap;
 
@@ -15,28 +15,28 @@ use crate::member::Member;
 use crate::request::{Request, RequestKind, RequestName, Response, ResponseKind, SCOUTS};
 use crate::scene::Scene;
 
-/// The scouts of a run.
+/// Sends the probing reads and writes of faults, and checks their answers.
 #[derive(Debug, Default)]
 pub(crate) struct Scouts {
-    /// How many requests they have made.
+    /// The number of requests sent so far.
     asked: u64,
-    /// What each read that is not answered yet must see at least, by its number. Emptied with each fault.
+    /// The lowest index that each unanswered read must see, by request number. Cleared by `begin`.
     floors: BTreeMap<u64, Index>,
-    /// The number of the last request before this fault.
+    /// The number of the last request before the current fault.
     before: u64,
-    /// Whether a write of this fault was acknowledged.
+    /// Whether a write sent during the current fault was acknowledged.
     acknowledged: bool,
 }
 
 impl Scouts {
-    /// Another fault begins: earlier requests count no more.
+    /// Starts the probing for a new fault, and stops tracking earlier requests.
     pub(crate) fn begin(&mut self) {
         self.floors.clear();
         self.before = self.asked;
         self.acknowledged = false;
     }
 
-    /// Whether a write was acknowledged since.
+    /// Whether a write sent during the current fault was acknowledged.
     pub(crate) fn is_acknowledged(&self) -> bool {
         self.acknowledged
     }
@@ -57,7 +57,7 @@ impl Scouts {
         member.on_request(scene, request);
     }
 
-    /// A new write.
+    /// Builds a write request with a new value and a new key.
     pub(crate) fn next_write(&mut self) -> Request {
         let name = self.next_name();
         let own = Append { client: SCOUTS.0, value: name.operation, command: None };
@@ -72,10 +72,10 @@ impl Scouts {
         Request { name, kind: RequestKind::Propose(envelope) }
     }
 
-    /// An answer comes back.
+    /// Handles the response to a probing read or write.
     ///
     /// # Errors
-    /// When a read shows less than was known when it was asked for.
+    /// When a read returns an older state than was known before the read began.
     pub(crate) fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
         let operation = response.request.operation;
         match response.kind {

@@ -1,4 +1,4 @@
-//! How a simulated node is configured: the product's own defaults, but for the limits that the run's profile draws.
+//! How a simulated node is configured: the product's own defaults, except for the limits that the run's profile draws.
 
 use quorate_core::config::Config;
 use quorate_replica::config::ReplicaConfig;
@@ -9,7 +9,7 @@ use crate::levels;
 use crate::profile::{Leases, Profile};
 use crate::rng::{HASH_START, hash_word};
 
-/// The protocol's settings in this life of a node.
+/// The Raft settings for one start of a node.
 pub(crate) fn core_config(life: Life, profile: &Profile) -> Config {
     let limits = &profile.limits;
     let config = Config {
@@ -38,9 +38,9 @@ pub(crate) fn core_config(life: Life, profile: &Profile) -> Config {
     config
 }
 
-/// The replica's settings in this life of a node.
+/// The replica's settings for one start of a node.
 pub(crate) fn replica_config(life: Life, profile: &Profile) -> ReplicaConfig {
-    // Random for each start, as in production: the numbers of two lives must not meet.
+    // The seed is random for each start, as in production, so that the session ids of two starts do not collide.
     let seed = hash_word(hash_word(HASH_START, life.node.get()), life.number);
     let session = (u128::from(life.node.get()) << 64) | u128::from(seed >> 1);
     let config = ReplicaConfig {

@@ -1,4 +1,4 @@
-//! The verb `shapes`: how long five nodes stand still in each shape of partial connectivity, over many seeds.
+//! The subcommand `shapes`: measures how long a cluster of five is unavailable in each kind of partial network partition, over many seeds.
 
 use std::process::ExitCode;
 
@@ -33,7 +33,7 @@ pub(crate) fn run(from: u64, seeds: u64) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The least of `sorted` that `percent` of them do not exceed.
+/// The smallest value in `sorted` that at least `percent` percent of the values do not exceed.
 fn percentile(sorted: &[u64], percent: usize) -> u64 {
     let place = (sorted.len() * percent).div_ceil(100).max(1) - 1;
     sorted.get(place).copied().unwrap_or(0)

@@ -1,45 +1,45 @@
-//! Makes a failing run smaller, as long as the same rule is still broken: fewer nodes and clients, a shorter time, fewer faults, plain
-//! knobs, fewer operations. Sets are halved by delta debugging (Zeller and Hildebrandt 2002), numbers by bisection. Each
-//! fault and each client has chances of its own, so the remaining ones behave as before, as long as their inputs are the same.
+//! Makes a failing run smaller, as long as the same rule is still broken: fewer nodes and clients, a shorter time, fewer faults,
+//! default settings, fewer operations. Sets are halved by delta debugging (Zeller and Hildebrandt 2002), numbers by bisection. Each
+//! fault and each client has its own random generator, so the remaining ones behave as before, as long as their inputs are the same.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::recipe::Recipe;
 
-/// How a run failed, in numbers: what there was until the rule was broken.
+/// The size of a failing run, measured up to the broken rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// Nodes.
+    /// The number of initial nodes.
     pub nodes: u64,
-    /// Clients.
+    /// The number of clients.
     pub clients: u32,
-    /// The operations of the busiest client.
+    /// The number of operations that the busiest client began.
     pub operations: u64,
-    /// The faults that struck, by number.
+    /// The numbers of the injected faults.
     pub faults: Vec<u64>,
-    /// The knobs that are not plain.
+    /// The names of the settings (`knobs.rs`) that differ from their defaults.
     pub knobs: Vec<&'static str>,
     /// When the rule was broken, in microseconds of virtual time.
     pub at_us: u64,
-    /// When faults would have ended.
+    /// The planned end of the fault phase, in microseconds of virtual time.
     pub until_us: u64,
-    /// Events.
+    /// The number of events until the failure.
     pub events: u64,
 }
 
-/// The result.
+/// The result of shrinking a failing run.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// The smallest run that still fails.
     pub recipe: Recipe,
-    /// How it fails.
+    /// The size of the smallest failing run.
     pub failure: Failure,
     /// How many runs were tried.
     pub runs: u64,
 }
 
-/// Makes a failing run smaller. `fails` tries a run: how it breaks the same rule, or nothing. It is asked `runs_max` times at most.
+/// Makes a failing run smaller. `fails` executes a run and returns `Some` if it breaks the same rule. It is called at most `runs_max` times.
 pub fn shrink(
     recipe: Recipe,
     failure: Failure,
@@ -85,7 +85,7 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
         true
     }
 
-    /// Faults end when the rule is broken. A run that breaks it later, after its faults ended, is as long as it was.
+    /// Tries to end the fault phase right after the failure. Does nothing if the failure comes after the fault phase.
     fn cut(&mut self) {
         let end_us = self.best.failure.at_us + 1;
         if end_us < self.best.failure.until_us {
@@ -112,7 +112,7 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
     fn faults(&mut self) {
         let all = self.best.failure.faults.clone();
         let everything: BTreeSet<u64> = all.iter().copied().collect();
-        // The same run, in which the faults that are still to come after the failure are left out.
+        // First drop the faults that would come after the failure.
         self.try_with(|recipe| recipe.only = Some(everything));
         fewer(all, |left| self.try_with(|recipe| recipe.only = Some(left.iter().copied().collect())));
     }
@@ -122,7 +122,7 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
         fewer(turned, |left| self.try_with(|recipe| recipe.knobs = Some(left.iter().copied().collect())));
     }
 
-    /// The fewest operations of each client, by bisection from below: few are tried first, because runs with few are short.
+    /// Uses bisection to find the smallest number of operations for each client with which the run still fails.
     fn operations(&mut self) {
         let (mut low, mut high) = (0, self.best.failure.operations);
         self.try_with(|recipe| recipe.operations = Some(high));
@@ -136,7 +136,7 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
         }
     }
 
-    /// The shortest time of faults, by bisection, to a hundredth of a second.
+    /// Uses bisection to find the shortest fault phase with which the run still fails, to a hundredth of a second.
     fn until(&mut self) {
         self.cut();
         let (mut low, mut high) = (0, self.best.failure.until_us.min(self.best.failure.at_us + 1));
@@ -149,14 +149,13 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
             }
         }
         self.cut();
-        // Faults after the new end do not strike any more.
+        // Drop the faults that come after the new end of the fault phase.
         let struck: BTreeSet<u64> = self.best.failure.faults.iter().copied().collect();
         self.try_with(|recipe| recipe.only = Some(struck));
     }
 }
 
-/// The items that are left when no single one can be left out without `fails` becoming false: halves are tried first, then quarters, down
-/// to single ones.
+/// Removes items as long as `fails` stays true, and returns the rest. It tries to remove all items, then halves, quarters, and finally single items.
 pub fn fewer<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut chunk = items.len().max(1);
     loop {
@@ -195,7 +194,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// How often all kinds of change are tried.
+/// The maximum number of passes over all shrinking steps.
 const ROUNDS_MAX: usize = 4;
-/// How exactly the end of the faults is looked for.
+/// The precision of the search for the shortest fault phase, in microseconds.
 const UNTIL_US_STEP: u64 = 10_000;

@@ -16,7 +16,7 @@ pub(crate) fn in_order<T: Send, B>(
     mut take: impl FnMut(T) -> ControlFlow<B>,
 ) -> Option<B> {
     let next = AtomicU64::new(0);
-    // A thread whose result finds no room waits.
+    // The channel is bounded: a thread waits while it is full.
     let (sender, results) = mpsc::sync_channel(threads);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -34,7 +34,7 @@ pub(crate) fn in_order<T: Send, B>(
             });
         }
         drop(sender);
-        // Results of later runs wait here while an earlier run goes on: a few, because a run takes seconds at most.
+        // Results of later runs wait here until all earlier runs have finished. They are few, because a run takes seconds at most.
         let (mut due, mut early) = (0, BTreeMap::new());
         for (number, result) in results {
             early.insert(number, result);

@@ -1,6 +1,5 @@
-//! A user's own state machine under everything that can go wrong: the same worlds, faults and checks as for the built-in workload,
-//! with a machine of the user's on every node. Read this file to test a machine; `guest.rs` hides its
-//! types, `check/guests.rs` has its rules.
+//! Tests a user's state machine in the simulator, with the same faults and checks as the built-in workload. Every node runs the user's
+//! state machine. Start with this file; `guest.rs` erases the machine's types, and `check/guests.rs` has the rules.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -18,14 +17,14 @@ use crate::world::{Report, World};
 
 /// Runs a state machine on simulated clusters, one for each seed, until a rule is broken.
 ///
-/// Each seed draws a cluster of one to five nodes with up to eight clients and a mix of faults: loss of power, kills, partitions, lost and late
-/// messages, sick disks. Every write of a client carries a command of the machine. These must hold:
+/// Each seed draws a cluster of one to five nodes with up to eight clients and a mix of faults: loss of power, kills, partitions, lost
+/// and late messages, failing disks. Every write of a client carries a command of the machine. The following rules must hold:
 ///
 /// - all nodes give the same reply to the same command, and have the same state after it;
-/// - what a client was told is what the log gives;
-/// - a fresh machine that is given the log once more, alone, gives the same replies and has the same states;
+/// - a client receives the reply that the nodes computed for its command;
+/// - a fresh machine that replays the log gives the same replies and has the same states;
 /// - so does a machine that is restored from its own snapshot again and again;
-/// - commands and replies are read back from their bytes as they were;
+/// - commands and replies are unchanged after encoding and decoding;
 /// - the [`invariant`](Self::invariant), after each command;
 /// - and all rules of the engine itself.
 ///
@@ -49,8 +48,8 @@ use crate::world::{Report, World};
 /// Simulation::new(Counter::default, |chance| chance.below(100)).seeds(1..=2).check();
 /// ```
 ///
-/// A seed repeats all that the simulator decides. What a machine takes from elsewhere, the order of a hash map or the clock of the
-/// computer, is not simulated: it is found when it reaches a reply or the state, and may look different when the seed is repeated.
+/// A seed reproduces every decision of the simulator. Other inputs of a state machine, such as hash map order or the system clock, are
+/// not simulated. They are detected when they affect a reply or the state, and the failure may differ when the seed is repeated.
 pub struct Simulation<S: StateMachine> {
     machine: Arc<dyn Fn() -> S + Send + Sync>,
     command: Arc<Draw<S::Command>>,
@@ -60,24 +59,24 @@ pub struct Simulation<S: StateMachine> {
     seconds: u64,
 }
 
-/// How commands are drawn.
+/// A function that generates a random command.
 type Draw<C> = dyn Fn(&mut Rng) -> C + Send + Sync;
 
-/// A question about a machine.
+/// A function that inspects a state machine.
 type Look<S, T> = dyn Fn(&S) -> T + Send + Sync;
 
-/// The first seed that did not hold.
+/// The report for the first seed that broke a rule.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The seed.
+    /// The seed of the failing run.
     pub seed: u64,
     /// How many seeds were run, this one included.
     pub runs: u64,
-    /// The broken rule, the place, and the commands before it.
+    /// The broken rule, the entry at which it broke, and the preceding commands.
     pub story: String,
     /// Whether the same seed ended in the same way when it was run once more.
     pub repeats: bool,
-    /// 10: a panic, 11: a safety rule was broken, 12: no progress; as for the simulator's own verbs.
+    /// 10: a panic, 11: a safety rule was broken, 12: no progress; as for the simulator's own subcommands.
     pub exit_code: u8,
 }
 
@@ -87,8 +86,8 @@ where
     S::Command: fmt::Debug,
     S::Reply: fmt::Debug,
 {
-    /// `machine` makes the machine of a node that has applied nothing; `command` draws a command of a client by the chance that it is
-    /// given, and by nothing else.
+    /// `machine` creates a state machine in its initial state. `command` generates a client's command, and must use only the random
+    /// generator that it is given.
     pub fn new(
         machine: impl Fn() -> S + Send + Sync + 'static,
         command: impl Fn(&mut Rng) -> S::Command + Send + Sync + 'static,
@@ -103,10 +102,10 @@ where
         }
     }
 
-    /// Runs these seeds, in this order. Without it, the seeds 1 to 100.
+    /// Sets the seeds to run. The default is 1 to 100.
     ///
     /// # Panics
-    /// If there is no seed among them: a test that runs nothing proves nothing.
+    /// If the range of seeds is empty.
     #[must_use]
     pub fn seeds(mut self, seeds: RangeInclusive<u64>) -> Simulation<S> {
         assert!(!seeds.is_empty(), "a simulation has at least one seed");
@@ -114,10 +113,10 @@ where
         self
     }
 
-    /// In each run, faults strike for this many seconds of virtual time. Without it, for 10: many short runs find more than few long ones.
+    /// Sets the length of each run's fault phase, in seconds of virtual time. The default is 10: many short runs find more bugs than a few long runs.
     ///
     /// # Panics
-    /// If there is no second, or more than an hour: a run keeps all that the machines said in memory.
+    /// If `seconds` is 0 or more than an hour. A run keeps all replies in memory, so its length is limited.
     #[must_use]
     pub fn seconds(mut self, seconds: u64) -> Simulation<S> {
         assert!((1..=SECONDS_MAX).contains(&seconds), "faults strike for a second to an hour");
@@ -125,8 +124,8 @@ where
         self
     }
 
-    /// Compares states by what `state` says of them, and shows that when they differ. Without it they are compared by the bytes of
-    /// their snapshots, which then must not depend on the order of a hash map.
+    /// Compares states by the text that `state` returns, and prints that text when they differ. By default the bytes of the snapshots
+    /// are compared, so they must not depend on the order of a hash map.
     #[must_use]
     pub fn state(mut self, state: impl Fn(&S) -> String + Send + Sync + 'static) -> Simulation<S> {
         self.state = Some(Arc::new(state));
@@ -143,10 +142,10 @@ where
         self
     }
 
-    /// For a `#[test]`: runs all seeds, prints in one line what they did, and returns all of it.
+    /// For a `#[test]`: runs all seeds, prints a one-line summary, and returns the full report.
     ///
     /// # Panics
-    /// With the first failure. Also where [`run`](Self::run) does.
+    /// At the first failing seed, and whenever [`run`](Self::run) panics.
     pub fn check(&self) -> Report {
         match self.run() {
             Ok(report) => {
@@ -157,10 +156,10 @@ where
         }
     }
 
-    /// Runs all seeds; the sum of what they did. If the environment has `QUORATE_SIM_SEED`, runs that seed alone and prints its trace.
+    /// Runs all seeds and returns their combined report. If the environment has `QUORATE_SIM_SEED`, runs that seed alone and prints its trace.
     ///
     /// # Errors
-    /// The first seed that does not hold.
+    /// The failure of the first seed that breaks a rule.
     ///
     /// # Panics
     /// If `QUORATE_SIM_SEED` is not a number.
@@ -188,7 +187,7 @@ where
         Ok(sum)
     }
 
-    /// Runs one seed; how it ended, and its lines.
+    /// Runs one seed. Returns its result and its trace.
     pub fn replay(&self, seed: u64, mode: TraceMode) -> (Ended, Trace) {
         let profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
         let mut world = World::with_profile(seed, profile, mode).with_guest(seed, &self.invitation());
@@ -207,7 +206,7 @@ where
         }
     }
 
-    /// What the seeds did, in one line.
+    /// A one-line summary of all runs.
     fn summary(&self, report: &Report) -> String {
         let (seeds, _) = self.wanted();
         format!(
@@ -220,7 +219,7 @@ where
         )
     }
 
-    /// What the simulator is told of the machine.
+    /// Wraps the user's state machine and command generator in functions on bytes, for the simulator.
     fn invitation(&self) -> Invitation {
         let (fresh, command) = (self.machine.clone(), self.command.clone());
         let (state, invariant) = (self.state.clone(), self.invariant.clone());
@@ -263,7 +262,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Applies one command to a user's machine, and looks at what came of it.
+/// Applies one command to a user's state machine, and checks the codecs, the snapshot and the invariant.
 fn apply<S: StateMachine>(
     machine: &mut S,
     context: &Context,
@@ -312,7 +311,7 @@ fn shown<C: Codec + fmt::Debug>(bytes: &Bytes) -> String {
     C::decode(bytes).map_or_else(|error| format!("undecodable ({error})"), |value| format!("{value:?}"))
 }
 
-/// As far as the process knows how it was started: by cargo, in which package, as which test.
+/// The command line that repeats `seed`. The package and the test name are taken from the current process, if they are known.
 fn command_to_repeat(seed: u64) -> String {
     let package =
         std::env::var("CARGO_PKG_NAME").map_or_else(|_| String::new(), |name| format!(" -p {name}"));
@@ -334,7 +333,7 @@ const SEED_VARIABLE: &str = "QUORATE_SIM_SEED";
 /// How many seeds are run when the user names none.
 const SEEDS: u64 = 100;
 
-/// For how long faults strike when the user does not say.
+/// The default length of the fault phase, in seconds of virtual time.
 const SECONDS: u64 = 10;
 
 const SECONDS_MAX: u64 = 3600;

@@ -1,4 +1,4 @@
-//! The verb `shrink`: how small a failing run can be made, and how to repeat the small one.
+//! The subcommand `shrink`: minimises a failing run, and prints the command that repeats the smaller run.
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ use crate::stopwatch;
 
 /// Makes a failing run smaller as long as it breaks the same rule, and prints the remaining run.
 pub(crate) fn smaller(recipe: &Recipe, runs_max: u64) -> ExitCode {
-    // The runs under way may panic often; the last one is told.
+    // Silence the panic hook: many of the trial runs may panic.
     std::panic::set_hook(Box::new(|_| {}));
     let watch = stopwatch();
     let ended = attempt(&mut recipe.world(TraceMode::Off));
@@ -36,7 +36,7 @@ pub(crate) fn smaller(recipe: &Recipe, runs_max: u64) -> ExitCode {
     ExitCode::from(ended.exit_code())
 }
 
-/// How the run fails, if it breaks the same rule.
+/// Executes `recipe`. Returns the size of the run if it breaks the same rule as `wanted`.
 fn failure(recipe: &Recipe, wanted: &Ended) -> Option<Failure> {
     let mut world = recipe.world(TraceMode::Off);
     let ended = attempt(&mut world);

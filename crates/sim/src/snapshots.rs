@@ -1,5 +1,5 @@
-//! The snapshots of a running node: taken behind the applier, written and finished as two events, given to peers and stored from them
-//! piece by piece, each piece an event of its own. The code that writes, checks and installs is what ships.
+//! The snapshots of a running node. Taking, writing and finishing a snapshot are separate events, and so is each piece that is read
+//! for a peer or stored. The production code writes, checks and installs the snapshots.
 
 use std::io;
 
@@ -19,12 +19,12 @@ use crate::scene::Scene;
 use crate::{levels, store};
 
 impl Running {
-    /// How the snapshots of this life's binary are written, and which it can read.
+    /// The node's snapshot settings: the piece size, and the highest feature level that its binary can read.
     fn snapshot_options(&self, scene: &Scene) -> SnapshotOptions {
         store::snapshot_options(&scene.profile.limits, levels::level_max(self.life, &scene.profile))
     }
 
-    /// Puts the applier behind the newest snapshot, if there is one.
+    /// Restores the applier from the newest snapshot, if there is one.
     pub(crate) fn start_from_snapshot(&mut self, scene: &mut Scene) -> Result<(), NotStarted> {
         let options = self.snapshot_options(scene);
         let Some(found) = SnapshotFile::newest(&self.disk, &options).map_err(NotStarted::Disk)? else {
@@ -60,12 +60,12 @@ impl Running {
         scene.checks.on_state(self.life.node, state.last().index, state.fingerprint())
     }
 
-    /// The applier takes a snapshot of what it has applied. It goes on at once; writing is an event of its own.
+    /// The applier takes a snapshot of its state and continues at once. A separate event writes the snapshot.
     pub(crate) fn take_snapshot(&mut self, scene: &mut Scene, term: Term) -> Result<(), Violation> {
         assert!(self.snapshots.taken.is_none(), "one snapshot is taken at a time");
         let (meta, write) = self.applier.snapshot(term);
         scene.checks.on_snapshot(self.life.node, &meta)?;
-        // In some runs each entry has its snapshot. All nodes look at the same places.
+        // Some runs take a snapshot after every entry, so compare only at some indices. All nodes use the same indices.
         if meta.last.index.0.is_multiple_of(COMPARED_EVERY) {
             scene.checks.replay.on_state(self.life.node, "took a snapshot", &self.applier)?;
         }
@@ -76,7 +76,7 @@ impl Running {
         Ok(())
     }
 
-    /// The snapshot is written beside the others.
+    /// Writes the snapshot that was taken to a new file. A later event makes it durable.
     pub(crate) fn snapshot_write(&mut self, scene: &mut Scene) -> Stopped {
         let (meta, write) = self.snapshots.taken.take().expect("a snapshot was taken");
         let options = self.snapshot_options(scene);
@@ -128,7 +128,7 @@ impl Running {
         Stopped::Disk
     }
 
-    /// The log lets go of what snapshots hold.
+    /// Compacts the log up to `through`.
     pub(crate) fn compact(&mut self, scene: &mut Scene, through: Index, keep: &[EntryId]) -> Stopped {
         let before = self.log.base();
         match self.log.compact(through, keep) {
@@ -149,7 +149,7 @@ impl Running {
         }
     }
 
-    /// The state of a received snapshot takes the place of the applier's.
+    /// Replaces the applier's state by the state in a received snapshot.
     pub(crate) fn restore(&mut self, scene: &mut Scene, last: EntryId) -> Result<Stopped, Violation> {
         let options = self.snapshot_options(scene);
         let found = match SnapshotFile::open(&self.disk, &options, last) {
@@ -172,7 +172,7 @@ impl Running {
         Ok(Stopped::No)
     }
 
-    /// A piece is read for a peer.
+    /// Reads one piece of a snapshot for a peer.
     pub(crate) fn read_piece(&mut self, scene: &mut Scene, to: NodeId, last: EntryId, piece: u64) -> Stopped {
         let options = self.snapshot_options(scene);
         let read = SnapshotFile::open(&self.disk, &options, last).and_then(|file| {
@@ -192,7 +192,7 @@ impl Running {
         Stopped::No
     }
 
-    /// A piece came, or what came is not wanted.
+    /// Queues a received snapshot piece for storing. `None` discards the pieces stored so far.
     pub(crate) fn store_piece(&mut self, scene: &mut Scene, piece: Option<(u64, Bytes)>) {
         self.snapshots.to_store.push_back(piece);
         self.wake_store(scene);
@@ -206,7 +206,7 @@ impl Running {
         }
     }
 
-    /// The next piece is stored.
+    /// Stores the next queued piece of an incoming snapshot.
     pub(crate) fn store_next(&mut self, scene: &mut Scene) -> Stopped {
         self.snapshots.storing = false;
         let stored = match self.snapshots.to_store.pop_front() {
@@ -277,21 +277,21 @@ impl Running {
     }
 }
 
-/// What a node has done when its whole state is compared.
+/// Labels for failure messages: the occasion on which a node's whole state was compared.
 const STARTED: &str = "started from a snapshot";
 const INSTALLED: &str = "installed a snapshot";
 
-/// The whole state is compared at snapshots of every so many entries.
+/// The whole state is compared at each snapshot whose last index is a multiple of this number.
 const COMPARED_EVERY: u64 = 16;
 
-/// A snapshot as the state machine reads it: remembers whether the disk failed.
+/// A snapshot reader that records whether a read from the disk failed.
 struct Source {
     reader: SnapshotReader<SimDisk>,
     failed: bool,
 }
 
 impl Source {
-    /// The rule that is broken if the disk gave all that was asked for, and the state machine did not take it.
+    /// The violation to report after a failed restore; `None` if a disk error caused the failure.
     fn refusal(&self, node: NodeId, meta: &SnapshotMeta, error: &io::Error) -> Option<Violation> {
         let what = format!("{node} does not take the one up to {}: {error}", meta.last);
         (!self.failed).then(|| Violation::safety("a snapshot can be restored", what))
@@ -304,7 +304,7 @@ impl io::Read for Source {
     }
 }
 
-/// A stream that could not be read or written, in the words of the log.
+/// Converts an I/O error of a snapshot stream into a `LogError`.
 fn unreadable(source: io::Error) -> LogError {
     if source.kind() == io::ErrorKind::InvalidData || source.kind() == io::ErrorKind::UnexpectedEof {
         return LogError::Corrupt { file: "snapshot".to_owned(), offset: 0, what: source.to_string() };

@@ -9,20 +9,20 @@ use quorate_log::{DataDir, Identity, Log, LogError, LogOptions, SnapshotOptions,
 use crate::disk::SimDisk;
 use crate::profile::Limits;
 
-/// What stands in a node's data folder.
+/// The contents of a node's opened data folder.
 pub(crate) struct Opened {
-    /// The log.
+    /// The opened write-ahead log.
     pub(crate) log: Log<SimDisk>,
-    /// What the core starts from.
+    /// The recovered state from which the Raft core starts.
     pub(crate) stored: Stored,
-    /// All that the log holds intact.
+    /// All undamaged entries of the log.
     pub(crate) entries: Vec<Entry>,
-    /// Whose folder it is.
+    /// The identity of the node that owns the data folder.
     pub(crate) identity: Identity<SimDisk>,
 }
 
-/// Opens the data folder of a node of a cluster that began with `voters`, or of a node that joins: it names no voters. A new folder gets this
-/// incarnation. The binary of the node understands feature levels up to `level_max`.
+/// Opens a node's data folder. `voters` are the initial voters, or empty for a joining node. A new folder gets `incarnation`. The
+/// node's binary supports feature levels up to `level_max`.
 pub(crate) fn open_folder(
     disk: &SimDisk,
     node: NodeId,
@@ -39,8 +39,7 @@ pub(crate) fn open_folder(
     Ok(Opened { log, stored, entries, identity })
 }
 
-/// Opens the log of a node of a cluster that began with `voters`, or of a node that joins: it names no voters. The third part is all that the
-/// log holds.
+/// Opens a node's log. `voters` are the initial voters, or empty for a joining node. Returns the log, the recovered state and all undamaged entries.
 pub(crate) fn open(
     disk: &SimDisk,
     voters: &[NodeId],
@@ -53,7 +52,7 @@ pub(crate) fn open(
     Ok((log, stored, entries))
 }
 
-/// All that the log holds intact: what the core is given of it, and what stands before that.
+/// All undamaged entries of the log: the older entries, read from the disk, followed by `stored.tail`.
 fn held(log: &Log<SimDisk>, disk: &SimDisk, stored: &Stored) -> Result<Vec<Entry>, LogError> {
     let before = stored.tail.first().map_or(stored.last.index, |first| first.id.index.prev());
     let mut entries = Vec::new();
@@ -82,16 +81,16 @@ pub(crate) fn ids_of(stored: &Stored) -> Vec<EntryId> {
     ids
 }
 
-/// How the snapshots of golden scripts are cut.
+/// The snapshot settings for golden scripts, with small pieces.
 pub(crate) const SNAPSHOTS: SnapshotOptions =
     SnapshotOptions { cluster: CLUSTER, group: GroupId(0), piece_bytes: 64, level_max: Level::MAX };
 
-/// How the snapshots of simulated nodes are cut.
+/// The snapshot settings for simulated nodes, with the piece size of the run.
 pub(crate) fn snapshot_options(limits: &Limits, level_max: Level) -> SnapshotOptions {
     SnapshotOptions { piece_bytes: limits.piece_bytes, level_max, ..SNAPSHOTS }
 }
 
-/// Reads entries back, all of them.
+/// Reads all entries in `from..=through` from the log.
 pub(crate) fn read(
     log: &Log<SimDisk>,
     disk: &SimDisk,

@@ -4,7 +4,7 @@
 use crate::diagram::Diagram;
 use crate::rng::{HASH_START, hash_bytes};
 
-/// What becomes of the lines.
+/// Whether trace lines are skipped, only hashed, or also kept.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum TraceMode {
     /// No line is made: the fastest.
@@ -15,7 +15,7 @@ pub enum TraceMode {
     Keep,
 }
 
-/// The lines of a run.
+/// The text trace of a run, one line for each event.
 #[derive(Clone, Debug)]
 pub struct Trace {
     mode: TraceMode,
@@ -26,7 +26,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// No lines yet.
+    /// An empty trace.
     pub fn new(mode: TraceMode) -> Trace {
         Trace { mode, fingerprint: HASH_START, lines_len: 0, lines: Vec::new(), diagram: Diagram::default() }
     }
@@ -36,7 +36,7 @@ impl Trace {
         self.mode != TraceMode::Off
     }
 
-    /// Adds a line about a node or a client. The text is only made if the trace is kept.
+    /// Adds a line about a node or a client. `text` is called only if tracing is on.
     pub fn line(&mut self, time_us: u64, who: impl std::fmt::Display, text: impl FnOnce() -> String) {
         if self.mode == TraceMode::Off {
             return;
@@ -45,7 +45,7 @@ impl Trace {
         self.fingerprint = hash_bytes(self.fingerprint, line.as_bytes());
         self.lines_len += 1;
         if self.mode == TraceMode::Keep {
-            // A run is bounded in events, but its text can be large: the beginning gives way, in halves.
+            // The trace can be large: drop its older half when the limit is reached.
             if self.lines.len() >= LINES_KEPT_MAX {
                 self.lines.drain(..LINES_KEPT_MAX / 2);
             }
@@ -53,24 +53,24 @@ impl Trace {
         }
     }
 
-    /// Lets something be drawn, if the run is kept.
+    /// Adds a step to the sequence diagram, if the mode is `Keep`.
     pub fn draw(&mut self, step: impl FnOnce(&mut Diagram)) {
         if self.mode == TraceMode::Keep {
             step(&mut self.diagram);
         }
     }
 
-    /// The drawing of the newest steps.
+    /// The sequence diagram of the newest steps.
     pub fn diagram(&self) -> &Diagram {
         &self.diagram
     }
 
-    /// What stands for all lines so far.
+    /// The hash of all trace lines so far.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// How many lines there were.
+    /// The number of trace lines so far, including lines that were not kept.
     pub fn lines_len(&self) -> u64 {
         self.lines_len
     }
@@ -81,7 +81,7 @@ impl Trace {
     }
 }
 
-/// How to read the lines.
+/// The legend that explains the format of the trace lines.
 pub const LEGEND: &str = "\
 # seconds.micros who  what
 #   who   n1, n2 ...: a node; c1, c2 ...: a client; net, world: the surroundings

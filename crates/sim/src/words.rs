@@ -9,7 +9,7 @@ use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 
 use crate::golden::wire;
 
-/// The kind of a message and what it says.
+/// The name of a message's kind, and its contents as text.
 pub fn message(message: &PeerMessage) -> (&'static str, String) {
     match message {
         PeerMessage::Raft(envelope) => {
@@ -49,7 +49,7 @@ fn outcome(answer: &ForwardAnswer) -> String {
     }
 }
 
-/// A write that the core asks for.
+/// Formats a log write of the core as text.
 pub fn write(write: &Write) -> String {
     let state = write.hard_state.map_or_else(String::new, |state| format!(" hard {}", hard_state(state)));
     let install = write
@@ -59,7 +59,7 @@ pub fn write(write: &Write) -> String {
     format!("write {:?}{install} [{}]{state}", write.number, ids(&write.entries))
 }
 
-/// Term and vote.
+/// Formats the term and the vote as text.
 pub fn hard_state(state: HardState) -> String {
     let vote = state.vote.map_or_else(|| "no vote".into(), |vote| format!("vote {vote}"));
     format!("{} {vote}", state.term)
@@ -83,5 +83,5 @@ pub(crate) fn panic(panic: &(dyn Any + Send)) -> String {
     }
 }
 
-/// How much of a ticket is told: enough to find the answer to a question.
+/// The trace prints tickets modulo this number, to keep them short.
 const TICKETS_TOLD: u64 = 10_000;

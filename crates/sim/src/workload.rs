@@ -1,5 +1,5 @@
-//! The clients: each has one operation open at a time and repeats it under the same request id, on any node, until it is
-//! answered. What they were told is what the cluster must keep.
+//! The simulated clients. Each has one operation open at a time, and retries it with the same request id, on any node, until it is
+//! answered. The cluster must keep every write that it has acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -21,22 +21,22 @@ use crate::request::{CLIENT_DELAY_US, ClientId, Request, RequestKind, RequestNam
 use crate::rng::Rng;
 use crate::scene::Scene;
 
-/// A client.
+/// A simulated client that sends writes and reads, and checks the answers.
 #[derive(Debug)]
 pub struct Client {
     id: ClientId,
     rng: Rng,
     doing: Doing,
-    /// Whether it uses a session, or a key for each command.
+    /// Whether the client uses a session, or a key for each command.
     uses_session: bool,
-    /// Whether each of its values moves an instance of the built-in machine.
+    /// Whether each append to the client's own list also carries a command for its instance of the machine `lifecycle`.
     moves_machine: bool,
     operation: u64,
     /// How often the open operation was sent.
     attempts: u32,
-    /// When it was sent first, in microseconds.
+    /// When the open operation was first sent, in microseconds.
     began_us: u64,
-    /// How many copies of it were sent, and how many were answered with "not accepted".
+    /// How many copies of the open operation were sent, and how many were answered with "not accepted".
     copies: (u64, u64),
     /// The sequence of the next request in the session; 0 while the session is not open.
     sequence: u64,
@@ -44,37 +44,37 @@ pub struct Client {
     sessions_left: u64,
     /// A write that has to be sent again as a new request.
     again: Option<Again>,
-    /// Values that went to the shared list and were not accepted: they must never stand there.
+    /// Values for the shared list that the cluster did not accept. They must never appear in that list.
     not_accepted: Vec<u64>,
-    /// Raised with each change, so that an old alarm is recognised.
+    /// The number of the client's newest alarm. Alarms with older numbers are ignored.
     alarm: u64,
     /// The first answer of each operation: every later one must be the same.
     answers: BTreeMap<u64, Bytes>,
     acknowledged: Vec<u64>,
-    /// The last value that it has sent to its own list.
+    /// The last value that the client has sent to its own list.
     value_last: u64,
-    /// How many values it has sent to the shared list.
+    /// How many values the client has sent to the shared list.
     shared_len: u64,
-    /// The newest revision of the shared instance that it was told.
+    /// The revision of the shared instance in the last reply that the client received for it.
     shared_revision: u64,
-    /// When it asks for the machine with many versions: chances of its own.
+    /// The random generator for the client's commands to the machine with many versions (`check/versions.rs`).
     versions: Rng,
-    /// What it asks of the jobs.
+    /// The random generator for the client's job commands (`check/jobs.rs`).
     jobs: Rng,
-    /// The newest version that was in force when the open operation began.
+    /// The newest acknowledged version of the machine `versioned` when the open operation began.
     version_floor: u64,
-    /// What it asks of the machine of a user, if there is one.
+    /// Generates the client's commands for the user's state machine, if the run has one.
     wishes: Option<Wishes>,
-    /// It rests for good once this operation is answered.
+    /// The number of the client's last operation. The client stops when that operation is answered.
     operation_final: Option<u64>,
 }
 
-/// A write to the client's own list that ended without a reply. It is sent again under a new request id once it is known that the cluster has not
-/// applied it, and never will: if it did so later, the value would stand there twice.
+/// A write to the client's own list that ended without a reply. It is sent again under a new request id once it is known that the
+/// cluster has not applied it, and never will: otherwise the value could appear in the list twice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Again {
     body: Bytes,
-    /// Whether the client must look first: the write may have been applied.
+    /// Whether the client must read its list first, because the write may have been applied.
     looks: bool,
 }
 
@@ -82,7 +82,7 @@ struct Again {
 enum Doing {
     Resting,
     Proposing(CommandEnvelope),
-    /// `list_len` is how long the list is at least: the appends that this client knows as acknowledged.
+    /// The client waits for a read. `list_len` is the minimum valid result: the number of acknowledged appends that the client knows of.
     Reading {
         floor: Index,
         list: u32,
@@ -123,30 +123,30 @@ impl Client {
         }
     }
 
-    /// From now on, each of its writes carries a command for the machine of a user.
+    /// From now on, each write of this client also carries a command for the user's state machine.
     pub(crate) fn invite(&mut self, seed: u64, invitation: &Invitation) {
         let rng = Rng::stream(seed, &format!("wishes of client {}", self.id.0));
         self.wishes = Some(Wishes { invitation: invitation.clone(), rng });
     }
 
-    /// Sets the alarm for its first operation.
+    /// Schedules the client's first operation.
     pub fn start(&mut self, scene: &mut Scene) {
         self.operation_final = Some(scene.profile.operations_max);
         self.rest(scene);
     }
 
-    /// Lets the client end: after one more operation it rests for good, unless it has begun as many as it may.
+    /// Makes the client stop after one more operation, or earlier if it reaches its limit of operations.
     pub fn finish(&mut self) {
         let last = self.operation + 1;
         self.operation_final = Some(self.operation_final.map_or(last, |limit| limit.min(last)));
     }
 
-    /// How many operations it has begun.
+    /// How many operations the client has begun.
     pub fn operations_len(&self) -> u64 {
         self.operation
     }
 
-    /// What it waits for, if it waits.
+    /// A description of the client's open operation, if it has one.
     pub fn waits_for(&self) -> Option<String> {
         let waits = self.doing != Doing::Resting;
         waits.then(|| {
@@ -160,7 +160,7 @@ impl Client {
         })
     }
 
-    /// Whether it rests for good.
+    /// Whether the client has finished its last operation.
     pub fn is_done(&self) -> bool {
         self.doing == Doing::Resting && self.operation_final.is_some_and(|last| self.operation >= last)
     }
@@ -182,8 +182,8 @@ impl Client {
         self.attempt(scene);
     }
 
-    /// Appends to its own list are repeated until they are answered, because each value follows the previous one. Calls on shared objects
-    /// may be given up. Then it takes effect at some later time, or never.
+    /// Decides at random whether the client abandons its open append to the shared list, which may then take effect later or never.
+    /// Appends to the client's own list are always retried, because each value follows the previous value.
     fn gives_up(&mut self) -> bool {
         let is_shared = match &self.doing {
             Doing::Resting | Doing::Reading { .. } => false,
@@ -238,7 +238,7 @@ impl Client {
         let request_id = if self.uses_session {
             let sequence = self.sequence;
             self.sequence += 1;
-            // Received answers may be forgotten; now and then the client is slow to say so.
+            // The cluster may drop replies that the client acknowledges. Half of the requests acknowledge nothing.
             let acknowledged = if self.rng.chance(500) { sequence - 1 } else { 0 };
             RequestId::Session { session, sequence, acknowledged }
         } else {
@@ -247,24 +247,24 @@ impl Client {
         CommandEnvelope { request_id: Some(request_id), body, ..CommandEnvelope::default() }
     }
 
-    /// Its list, and either its own instance or one of the jobs of all clients.
+    /// The next append to the client's own list. It may carry a command for the client's own instance or for the shared jobs.
     fn next_own(&mut self, scene: &Scene) -> Append {
         self.value_last += 1;
         let command = if self.moves_machine {
             Some(self.machine_command())
         } else {
-            // A definition needs more room than the smallest budget has.
+            // A machine definition does not fit into the smallest limit on pending bytes.
             let has_room = scene.profile.limits.pending_bytes_max > DEFINITION_BYTES;
             has_room.then(|| jobs::next_command(&mut self.jobs, scene.checks.jobs.newest()))
         };
         Append { client: self.id.0, value: self.value_last, command }
     }
 
-    /// All clients append to the shared list and move the shared instance as they like: many moves are refused.
+    /// The next append to the shared list, usually with a random event for the shared instance. Many of the events are rejected.
     fn next_shared(&mut self, scene: &Scene) -> Append {
         self.shared_len += 1;
         let value = u64::from(self.id.0) << 32 | self.shared_len;
-        // A definition needs more room than the smallest budget has.
+        // A machine definition does not fit into the smallest limit on pending bytes.
         if scene.profile.limits.pending_bytes_max > DEFINITION_BYTES && self.versions.chance(300) {
             return Append { client: SHARED, value, command: Some(self.next_versioned(scene)) };
         }
@@ -287,7 +287,7 @@ impl Client {
         Append { client: SHARED, value, command: Some(command) }
     }
 
-    /// Another version of a machine that all clients define, or an instance in its newest version.
+    /// A command that defines the next version of the machine `versioned`, or creates an instance of that machine.
     fn next_versioned(&mut self, scene: &Scene) -> Command {
         self.version_floor = scene.checks.versions.newest();
         if self.version_floor == 0 || self.versions.chance(400) {
@@ -297,8 +297,8 @@ impl Client {
         Command::Create { machine: versions::VERSIONED.into(), id, context: None }
     }
 
-    /// The value decides the move: the first creates the instance, each further one takes the next event of the circle. The
-    /// machine refuses a move that comes twice, too early or out of order.
+    /// The command for the client's own instance. The first value creates the instance; later values cycle through start, stop and
+    /// reset. The machine rejects an event that is duplicated or out of order.
     fn machine_command(&self) -> Command {
         let (machine, id) = ("lifecycle".to_string(), self.label());
         if self.value_last == 1 {
@@ -342,16 +342,16 @@ impl Client {
             let request = Box::new(Request { name, kind: kind.clone() });
             scene.after(CLIENT_DELAY_US, Event::Request { node, request });
         }
-        // Each repetition waits twice as long: clients that never back off would bury a slow cluster in copies.
+        // Exponential backoff: without it, retries would overload a slow cluster.
         let timeout_us = scene.profile.limits.client_timeout_us << self.attempts.min(TIMEOUT_DOUBLINGS_MAX);
         self.attempts += 1;
         self.set_alarm(scene, timeout_us.min(TIMEOUT_US_MAX));
     }
 
-    /// An answer arrives, perhaps to an operation of long ago.
+    /// Handles a response, which may belong to an earlier operation.
     ///
     /// # Errors
-    /// When the answer breaks a promise.
+    /// When the response breaks a safety rule.
     pub fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
         scene.tell(self.id, || {
             format!("<- operation {} {}", response.request.operation, response.kind.in_words())
@@ -375,7 +375,7 @@ impl Client {
         }
     }
 
-    /// Whether a client with a key loses this answer, as in a crash, and repeats the request later than its key is kept for without an age.
+    /// Decides at random whether a client that uses keys loses an answer, as in a crash. It then retries after more than `KEY_DELAY_MS`.
     fn loses_answer(&mut self, scene: &Scene) -> bool {
         let has_time = scene.now_us + LOST_ANSWER_US + 5 * SECOND_US < scene.profile.faulty_us;
         has_time && !self.uses_session && self.rng.chance(5)
@@ -453,8 +453,8 @@ impl Client {
         }
     }
 
-    /// A copy of the open operation was not accepted. If that is so of all copies, the write was not applied and never will be: now and then the client
-    /// relies on that. Else it tries on.
+    /// Handles the answer "not accepted" to one attempt. If all attempts got that answer, the write will never be applied, and the
+    /// client sometimes relies on that and ends the request. Otherwise the client retries.
     fn on_not_accepted(&mut self, scene: &mut Scene) {
         self.copies.1 += 1;
         let Doing::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.doing else {
@@ -474,8 +474,8 @@ impl Client {
         self.rest(scene);
     }
 
-    /// The cluster does not keep the answer any more, or has closed the session. Copies that are still under way may be applied for a while, so a client
-    /// with a key waits before it looks.
+    /// The cluster has dropped the reply or closed the session. Attempts in flight may still be applied for a while, so a client with
+    /// a key waits before it reads its list.
     fn on_forgotten(&mut self, scene: &mut Scene) {
         let Doing::Proposing(envelope) = &self.doing else { unreachable!("only writes are forgotten") };
         let (is_key, own) = (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));
@@ -518,10 +518,10 @@ impl Client {
         Ok(())
     }
 
-    /// At the end: every acknowledged value stands in the list exactly once, and nothing that was never sent.
+    /// Checks at the end of a run that the client's list holds every acknowledged value exactly once, and no value that was never sent.
     ///
     /// # Errors
-    /// When it does not.
+    /// When a value is lost, duplicated, or applied although it was not sent or not accepted.
     pub fn check_final(&self, node: NodeId, state: &Ledger) -> Result<(), Violation> {
         let mut counts: BTreeMap<u64, u64> = BTreeMap::new();
         for value in state.list(self.id.0) {
@@ -613,12 +613,12 @@ impl ResponseKind {
     }
 }
 
-/// The answer to a command.
+/// Formats the reply to a command as text.
 fn in_words(reply: &Bytes) -> String {
     Carried::<Appended>::decode(reply).map_or_else(|_| "done".into(), |carried| carried.own.in_words())
 }
 
-/// What a client sends with this command, if it appends.
+/// The `Append` inside a command; `None` if the command opens a session.
 fn sent(command: &CommandEnvelope) -> Option<Append> {
     (command.kind == CommandKind::User).then(|| appends(&command.body))
 }
@@ -634,7 +634,7 @@ fn is_versioned(command: &Command) -> bool {
             || matches!(command, Command::Create { machine, .. } if machine == versions::VERSIONED))
 }
 
-/// The revision of the shared instance that an answer tells.
+/// The revision of the shared instance, if the reply contains it.
 fn shared_revision(appended: &Appended) -> Option<u64> {
     let reply = appended.reply.as_ref()?;
     if let Reply::Created(created) = reply {
@@ -648,7 +648,7 @@ fn shared_revision(appended: &Appended) -> Option<u64> {
     }
 }
 
-/// Whether the client's machine did what the command asked of it: nothing stood in its way but a lost or repeated write.
+/// Whether the client's own instance reached the expected revision. Only a lost or duplicated write can prevent that.
 fn moved_as_wished(append: &Append, appended: &Appended) -> bool {
     match (&append.command, &appended.reply) {
         (None, None) => true,
@@ -659,7 +659,7 @@ fn moved_as_wished(append: &Append, appended: &Appended) -> bool {
     }
 }
 
-/// A definition is smaller, with all that goes along with it.
+/// An upper bound on the size of a proposal that defines a machine, in bytes.
 const DEFINITION_BYTES: usize = 4096;
 
 const TIMEOUT_DOUBLINGS_MAX: u32 = 10;

@@ -1,5 +1,5 @@
-//! A run: nodes, clients, network and faults over one queue of events, first with everything that can go wrong, then healed
-//! and held to converge.
+//! One simulation run: nodes, clients, network and faults share one event queue. First faults are injected; then the cluster is healed
+//! and must converge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,42 +32,42 @@ pub struct World {
     members: BTreeMap<NodeId, Member>,
     clients: Vec<Client>,
     faults: Faults,
-    /// The nodes that are whole once the faults are over.
+    /// The nodes that are healthy after the fault phase.
     core: Vec<NodeId>,
     healing: Rng,
     events: u64,
-    /// How many operations were answered while faults struck.
+    /// How many operations were answered during the fault phase.
     answered_faulty: u64,
-    /// It fails on purpose.
+    /// Makes the run fail on purpose, to test how failures are reported.
     drill: Option<Drill>,
 }
 
-/// What a run that held all rules did.
+/// The statistics of one or more runs that broke no rule.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// Virtual time that passed, in microseconds.
     pub simulated_us: u64,
     /// The virtual time of the shortest run, in microseconds.
     pub shortest_us: u64,
-    /// For how much of it faults struck, in microseconds.
+    /// The length of the fault phase, in microseconds of virtual time.
     pub faulty_us: u64,
-    /// Writes that were acknowledged and reads that were served while faults struck.
+    /// The number of acknowledged writes and served reads during the fault phase.
     pub answered_faulty: u64,
     /// How many events happened.
     pub events: u64,
-    /// Committed entries.
+    /// The number of committed entries.
     pub committed: u64,
-    /// Acknowledged writes.
+    /// The number of acknowledged writes.
     pub acknowledged: u64,
-    /// Served reads.
+    /// The number of served reads.
     pub reads: u64,
-    /// Leaders.
+    /// The number of terms that had a leader.
     pub leaders: u64,
-    /// How often each named thing happened.
+    /// The event counters, by name.
     pub counters: BTreeMap<&'static str, u64>,
-    /// What stands for the whole trace; only with a trace.
+    /// The hash of the whole trace. It is meaningful only if tracing is on.
     pub fingerprint: u64,
-    /// What stands for the order of all events and the state at the end: equal for equal seeds, in every build.
+    /// A hash of the order of all events and of the final state. Equal seeds give equal hashes, in every build.
     pub unseed: u64,
 }
 
@@ -83,12 +83,12 @@ pub enum Drill {
 }
 
 impl World {
-    /// The world of this seed before its first event.
+    /// Builds the simulation for `seed`, ready to run.
     pub fn new(seed: u64, trace: TraceMode) -> World {
         World::with_profile(seed, Profile::draw(seed), trace)
     }
 
-    /// The world of this seed with settings of the caller's choice.
+    /// Builds the simulation for `seed` with the given settings.
     pub fn with_profile(seed: u64, profile: Profile, trace: TraceMode) -> World {
         #[cfg(feature = "planted")]
         quorate_core::planted::set_clock(crate::member::WALL_START_MS);
@@ -123,21 +123,21 @@ impl World {
         }
     }
 
-    /// The same world, which fails on purpose.
+    /// Makes the run fail on purpose if `drill` is set, to test how failures are reported.
     #[must_use]
     pub fn with_drill(mut self, drill: Option<Drill>) -> World {
         self.drill = drill;
         self
     }
 
-    /// The same world, in which only the faults with these numbers strike.
+    /// Injects only the faults whose numbers are in `only`.
     #[must_use]
     pub fn with_faults(mut self, seed: u64, only: BTreeSet<u64>) -> World {
         self.faults = Faults::new(seed, Some(only));
         self
     }
 
-    /// The same world, with a machine of a user's on every node.
+    /// Adds a user's state machine to every node.
     #[must_use]
     pub(crate) fn with_guest(mut self, seed: u64, invitation: &Invitation) -> World {
         self.scene.guests = Some(Guests::new(invitation.clone(), seed));
@@ -147,7 +147,7 @@ impl World {
         self
     }
 
-    /// The faults that have struck so far, by number.
+    /// The numbers of the faults that were injected so far.
     pub fn faults_struck(&self) -> Vec<u64> {
         self.faults.struck()
     }
@@ -157,12 +157,12 @@ impl World {
         self.events
     }
 
-    /// How many faults have come so far.
+    /// The number of faults so far, including skipped faults.
     pub fn faults_len(&self) -> u64 {
         self.faults.number()
     }
 
-    /// Runs to the end.
+    /// Runs the whole simulation: the fault phase, the healing and the final checks.
     ///
     /// # Errors
     /// The first rule that did not hold.
@@ -202,7 +202,7 @@ impl World {
         self.members.iter().find(|(_, member)| member.leads()).map(|(node, _)| *node)
     }
 
-    /// A healed cluster keeps its leader: nothing is left that could give a reason to change it.
+    /// Checks that the leadership of the healed cluster is stable: the leader changes at most once.
     fn check_calm(&mut self) -> Result<(), Violation> {
         self.advance_for(SETTLE_US)?;
         let before = self.scene.checks.leaders();
@@ -228,7 +228,7 @@ impl World {
         &self.scene.profile
     }
 
-    /// How many nodes there are.
+    /// The number of initial voters.
     pub fn nodes_len(&self) -> usize {
         self.scene.voters.len()
     }
@@ -243,7 +243,7 @@ impl World {
         self.scene.now_us
     }
 
-    /// The lines of the run so far.
+    /// The trace of the run so far.
     pub fn trace(&self) -> &Trace {
         &self.scene.trace
     }
@@ -327,7 +327,7 @@ impl World {
         self.watch_calm()
     }
 
-    /// An operator moves the leadership. Not while a node is down: its leader might choose that node before it notices.
+    /// An operator transfers the leadership. This is skipped while a node is down, because the leader might choose that node as its successor.
     fn hand_over(&mut self) {
         let scene = &mut self.scene;
         let all_run = self.members.values().all(Member::is_running);
@@ -339,7 +339,7 @@ impl World {
         }
     }
 
-    /// Whether an older copy of a disk may be used. While another node has lost something, this one may have the only copy.
+    /// Whether a node may start on an older copy of its disk. All disks must be intact, or the node might lose the only copy of an entry.
     fn may_lose_entries(&self) -> bool {
         let nodes = &self.scene.nodes;
         let sound =
@@ -347,7 +347,7 @@ impl World {
         self.scene.is_faulty() && sound && !self.scene.members_change
     }
 
-    /// In a calm run the leader stays and writes go on.
+    /// In a calm run (only followers go down), checks that the leader stays and that writes continue.
     fn watch_calm(&mut self) -> Result<(), Violation> {
         if !self.scene.profile.calm || !self.scene.is_faulty() {
             return Ok(());
@@ -356,12 +356,12 @@ impl World {
         let scene = &mut self.scene;
         let (leaders, committed) = (scene.checks.leaders(), scene.checks.committed());
         let pause_us_max = scene.profile.limits.election_timeout_ticks * TICK_US * 3 / 4;
-        // A follower that gets no large messages does not get the answers of its clients either. They may be all clients.
+        // A follower that gets no large messages gets no replies for its clients either. All clients may be waiting there, so allow any pause.
         let pause_us_max = if scene.network.is_limited() { u64::MAX } else { pause_us_max };
         scene.checks.calm.watch(scene.now_us, (leaders, leads), committed, pause_us_max)
     }
 
-    /// What a drill does.
+    /// Panics or reports a broken rule if `drill` is set, to test how failures are reported.
     fn fail_on_purpose(&self) -> Result<(), Violation> {
         let what = "nothing is wrong: the alarm is being tried".to_string();
         match self.drill {
@@ -372,7 +372,7 @@ impl World {
         }
     }
 
-    /// Ends all faults: from now on nothing stands in the way.
+    /// Ends the fault phase, heals at least a quorum, and tells the clients to finish.
     fn heal(&mut self) -> Result<(), Violation> {
         self.scene.now_us = self.scene.now_us.max(self.scene.profile.faulty_us);
         self.answered_faulty = self.scene.checks.linearizable.answered();
@@ -383,7 +383,7 @@ impl World {
         Ok(())
     }
 
-    /// Every client has had one more answer, every timer has fired, and every node of the core has applied all that is committed.
+    /// Whether every client has finished, every timer has fired, and every healed member has applied all committed entries.
     fn has_converged(&self) -> bool {
         let committed = self.scene.checks.committed();
         let whole = |node: &NodeId| {
@@ -398,7 +398,7 @@ impl World {
             && self.members.values().any(Member::leads)
     }
 
-    /// The nodes of the core that are members and run. A node on an older copy of its disk may have been switched off since the faults ended.
+    /// The healed nodes that are members and run. A node on an older copy of its disk may have been switched off since the faults ended.
     fn core_members(&self) -> Vec<NodeId> {
         let members = self.scene.checks.members();
         let runs = |node: &NodeId| members.contains(node) && !self.members[node].is_retired();
@@ -489,7 +489,7 @@ impl World {
 }
 
 impl Report {
-    /// Adds another run.
+    /// Adds the statistics of another run to this report.
     pub fn add(&mut self, other: &Report) {
         let first = self.simulated_us == 0;
         self.shortest_us = if first { other.shortest_us } else { self.shortest_us.min(other.shortest_us) };
@@ -517,19 +517,19 @@ impl Report {
         self.shortest_us / SECOND_US
     }
 
-    /// How many operations were answered in a second, while faults struck.
+    /// The number of answered operations per second during the fault phase.
     pub fn answered_per_second(&self) -> u64 {
         self.answered_faulty * SECOND_US / self.faulty_us.max(1)
     }
 }
 
-/// The number of the fault at which a drill fails.
+/// The number of the fault at which a run with `--drill` fails on purpose.
 pub const DRILL_FAULT: u64 = 5;
 
-/// How long a healed cluster may still be restless.
+/// How long a healed cluster may still change its leader freely, in microseconds.
 const SETTLE_US: u64 = SECOND_US;
 
-/// How long it must then keep its leader.
+/// How long the leadership of a healed cluster must stay stable after `SETTLE_US`, in microseconds.
 const CALM_US: u64 = 2 * SECOND_US;
 
 fn network_options(profile: &Profile) -> NetworkOptions {
@@ -572,7 +572,7 @@ fn shake_hands(scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, from: 
 /// After how long a connection is tried again.
 const HANDSHAKE_PAUSE_US: u64 = 50_000;
 
-/// For how long an older copy stands still that hears its peers again: each of them connects meanwhile.
+/// How long a node on an older copy of its disk is paused after its links are restored. The time is long enough for all handshakes.
 const AWAKE_US: u64 = 2 * HANDSHAKE_PAUSE_US;
 
 fn client(clients: &mut [Client], id: ClientId) -> &mut Client {

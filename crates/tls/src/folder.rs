@@ -20,33 +20,33 @@ use rustls::{
 use crate::name::{Holder, Name};
 use crate::tls::Shown;
 
-/// Why a TLS folder cannot be used, with the next step.
+/// Why a folder of certificates cannot be used, with advice for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(pub(crate) String);
 
-/// The bytes of the three files.
+/// The contents of `ca.crt`, and of `tls.crt` and `tls.key` if they exist.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Files {
     authority: Vec<u8>,
     own: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// The settings of all connections that follow from the files of a node.
+/// The TLS configurations of a node, built from its certificate files.
 pub(crate) struct Loaded {
     pub(crate) files: Files,
     pub(crate) own: Name,
     own_chain: Vec<CertificateDer<'static>>,
     pub(crate) authority: Arc<Authority>,
-    /// For connections from other nodes.
+    /// The TLS configuration for connections from other nodes.
     pub(crate) from_nodes: Arc<ServerConfig>,
-    /// For connections to other nodes.
+    /// The TLS configuration for connections to other nodes.
     pub(crate) to_nodes: Arc<ClientConfig>,
-    /// For connections from clients.
+    /// The TLS configuration for connections from clients.
     pub(crate) from_clients: Arc<ServerConfig>,
 }
 
-/// The authority that signs all certificates of the cluster.
+/// The certificate authority that signs all certificates of the cluster.
 #[derive(Debug)]
 pub(crate) struct Authority {
     roots: Arc<RootCertStore>,
@@ -55,7 +55,7 @@ pub(crate) struct Authority {
 }
 
 impl Files {
-    /// Reads the files. A client needs only `ca.crt`.
+    /// Reads `ca.crt`, `tls.crt` and `tls.key` from `folder`. A client needs only `ca.crt`.
     pub(crate) fn read(folder: &Path) -> Result<Files, TlsError> {
         let authority = read(&folder.join(CA_FILE))?;
         let (certificate, key) = (folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE));
@@ -97,7 +97,7 @@ fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
 pub struct ClientTls(Arc<ClientConfig>);
 
 impl ClientTls {
-    /// Reads a folder. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client shows its certificate.
+    /// Reads a folder. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client presents its certificate.
     ///
     /// # Errors
     /// If a file is missing or invalid.
@@ -106,7 +106,7 @@ impl ClientTls {
         client_config(folder).map(|config| ClientTls(Arc::new(config))).map_err(in_folder)
     }
 
-    /// For servers of other people: trusts the authorities in a file.
+    /// TLS settings for servers outside of the cluster: trusts the certificate authorities in the file `roots`.
     ///
     /// # Errors
     /// If the file is missing or has no certificates.
@@ -127,7 +127,7 @@ impl ClientTls {
     }
 }
 
-/// Without certificates: no encrypted connection succeeds.
+/// The default trusts no certificate authority, so every TLS connection fails.
 impl Default for ClientTls {
     fn default() -> ClientTls {
         let builder =
@@ -143,7 +143,7 @@ impl Default for ClientTls {
 )]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // Without P-384: a server chooses it whenever the client knows it, and it takes milliseconds and another round trip.
+    // P-384 is left out: a server chooses it whenever the client offers it, and it costs milliseconds and another round trip.
     provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     Arc::new(provider)
 }
@@ -169,7 +169,7 @@ fn unfit(error: Error) -> TlsError {
 }
 
 impl Loaded {
-    /// Checks the files of a node.
+    /// Validates the certificate files of a node, and builds its TLS configurations.
     pub(crate) fn new(files: Files) -> Result<Loaded, TlsError> {
         let Some((chain, key)) = &files.own else {
             return Err(TlsError(format!(
@@ -224,7 +224,7 @@ impl Loaded {
         })
     }
 
-    /// Whether the own certificate is still valid after this time.
+    /// Whether this node's certificate will still be valid when `time` has passed.
     pub(crate) fn is_valid_in(&self, time: Duration) -> bool {
         let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + time);
         self.authority.check_server(&self.own_chain, then).is_ok()
@@ -251,7 +251,7 @@ impl Authority {
         verify_server_cert_signed_by_trust_anchor(&own, &self.roots, others, now, algorithms)
     }
 
-    /// The same for the certificate of a client.
+    /// Checks that this authority has signed the certificate of a client, and that it is valid at `now`.
     pub(crate) fn check_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         self.clients.verify_client_cert(own, others, now).map(|_| ())
@@ -259,7 +259,7 @@ impl Authority {
 }
 
 impl Authority {
-    /// Whether a certificate that was shown before would be accepted now.
+    /// Checks that the certificate from an earlier handshake would still be accepted now.
     pub(crate) fn check(&self, shown: &Shown) -> Result<(), Error> {
         let now = UnixTime::now();
         if shown.by_server {
@@ -331,7 +331,7 @@ impl ServerCertVerifier for Authority {
 /// The failure of a connection because of TLS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFailure {
-    /// The reason, in words that name the next step.
+    /// Why the TLS connection failed, as a message for the user.
     pub reason: String,
     /// Whether the other side has refused the certificate. Then it has read no request.
     pub refused: bool,
@@ -358,14 +358,14 @@ pub fn tls_failure(error: &(dyn std::error::Error + 'static)) -> Option<TlsFailu
             );
             return Some(TlsFailure { reason: in_words(found), refused });
         }
-        // The source of an I/O error is that of the error inside, not the error inside itself.
+        // `io::Error::source` skips the wrapped error and returns that error's source. `get_ref` returns the wrapped error itself.
         let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         next = inner.map(|inner| inner as &(dyn std::error::Error + 'static)).or_else(|| error.source());
     }
     None
 }
 
-/// An error of a certificate in words that name the next step.
+/// Turns a TLS error into a message for the user, with advice where possible.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library may add variants")]
 pub(crate) fn in_words(error: &Error) -> String {
     use rustls::CertificateError as Wrong;
@@ -385,7 +385,7 @@ pub(crate) fn in_words(error: &Error) -> String {
         Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => {
             "the certificate is not valid yet; check the clocks of both machines".into()
         }
-        // The second one: another authority of the same name has signed it.
+        // `BadSignature` occurs if another authority with the same name has signed the certificate.
         Wrong::UnknownIssuer | Wrong::BadSignature => {
             format!("the authority in {CA_FILE} has not signed the certificate")
         }
@@ -395,9 +395,9 @@ pub(crate) fn in_words(error: &Error) -> String {
 
 /// The certificate of the authority.
 pub(crate) const CA_FILE: &str = "ca.crt";
-/// The own certificate.
+/// The file with the certificate of this node or client.
 pub(crate) const CERTIFICATE_FILE: &str = "tls.crt";
-/// The own private key.
+/// The file with the private key of this node or client.
 pub(crate) const KEY_FILE: &str = "tls.key";
-/// The largest file in bytes.
+/// The maximum size of a certificate or key file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -19,7 +19,7 @@ use rustls::pki_types::pem::PemObject as _;
 use crate::folder::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
 use crate::name::{Holder, Name, SCHEME, is_plain};
 
-/// The authority of a cluster. Its folder holds `ca.crt` and `ca.key`. The key belongs on no node.
+/// The certificate authority of a cluster. Its folder holds `ca.crt` and `ca.key`. Do not copy `ca.key` to the nodes.
 pub struct Authority {
     domain: String,
     certificate: String,
@@ -52,10 +52,10 @@ impl Authority {
         Ok(Authority { domain: domain.to_owned(), certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Opens an authority.
+    /// Loads the certificate authority from `ca.crt` and `ca.key` in `folder`.
     ///
     /// # Errors
-    /// If the folder holds none.
+    /// If the folder holds no valid authority.
     pub fn open(folder: &Path) -> Result<Authority, TlsError> {
         let read = |name: &str| {
             fs::read_to_string(folder.join(name)).map_err(|error| {
@@ -137,7 +137,7 @@ fn authority_params(domain: &str) -> Result<CertificateParams, TlsError> {
     Ok(params)
 }
 
-/// From yesterday, because the clocks of the machines may differ, until this time has passed.
+/// A validity period that ends `time` from now. It starts one day ago, because the clocks of the machines may differ.
 pub fn from_now(time: Duration) -> RangeInclusive<SystemTime> {
     SystemTime::now() - DAY..=SystemTime::now() + time
 }
@@ -158,7 +158,7 @@ fn make_folder(folder: &Path) -> Result<(), TlsError> {
     made.map_err(|error| TlsError(format!("cannot make the folder {}: {error}", folder.display())))
 }
 
-/// Writes a file under another name, and then renames it, so that it is never read half.
+/// Writes a file under a temporary name and then renames it, so that a reader never sees a partial file.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
     let new = path.with_extension("new");
     let written = fs::remove_file(&new).or(Ok(())).and_then(|()| {

@@ -5,9 +5,9 @@ use std::fmt;
 /// The name in a certificate: `quorate://DOMAIN/node/3` or `quorate://DOMAIN/client/alice`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Name {
-    /// The operator's name for all certificates that belong together.
+    /// A name, chosen by the operator, that all certificates of one cluster share.
     pub domain: String,
-    /// The node or client.
+    /// The node or client to which the certificate was issued.
     pub holder: Holder,
 }
 
@@ -21,7 +21,7 @@ pub enum Holder {
 }
 
 impl Name {
-    /// Reads the URI of a certificate. `None` if it is no name of this form.
+    /// Parses the URI in a certificate. `None` unless it is `quorate://DOMAIN/node/ID` or `quorate://DOMAIN/client/NAME`.
     pub fn parse(uri: &str) -> Option<Name> {
         let mut parts = uri.strip_prefix(SCHEME)?.split('/');
         let (domain, kind, holder) = (parts.next()?, parts.next()?, parts.next()?);

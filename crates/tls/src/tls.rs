@@ -26,7 +26,7 @@ impl Tls {
     /// Reads the folder of a node: `ca.crt`, `tls.crt` and `tls.key`.
     ///
     /// # Errors
-    /// If a file is missing or invalid, or if the own certificate is not valid now.
+    /// If a file is missing or invalid, or if the node's certificate is not valid now.
     pub fn open(folder: &Path) -> Result<Tls, TlsError> {
         let in_folder = |error: TlsError| TlsError(format!("{}: {error}", folder.display()));
         let loaded = Files::read(folder).and_then(Loaded::new).map_err(in_folder)?;
@@ -36,12 +36,12 @@ impl Tls {
         })
     }
 
-    /// The name in the own certificate.
+    /// The name in this node's certificate.
     pub fn own(&self) -> Name {
         self.loaded.borrow().own.clone()
     }
 
-    /// Checks that the own certificate is for this node.
+    /// Checks that the loaded certificate was issued to node `id`.
     ///
     /// # Errors
     /// If it is for another node, or for a client.
@@ -56,7 +56,7 @@ impl Tls {
         )))
     }
 
-    /// Reads the folder again. Returns whether the files have changed.
+    /// Reloads the certificate files. Returns whether they have changed.
     ///
     /// # Errors
     /// As [`Tls::open`]. Then the old certificates stay in use.
@@ -87,7 +87,7 @@ impl Tls {
             match &result {
                 Ok(true) => tracing::info!(%folder, "uses new certificates"),
                 Ok(false) => {}
-                // The first error may come from files that are being replaced.
+                // An error that repeats is logged only the first time.
                 Err(error) if last.as_ref() == Some(error) => {}
                 Err(error) => {
                     tracing::warn!(%folder, %error, "cannot use the new certificates, continues with the old ones")
@@ -102,11 +102,10 @@ impl Tls {
         }
     }
 
-    /// Accepts the connection of another node. The caller compares the holder of the certificate with the node that the
-    /// handshake of the transport names.
+    /// Accepts the TLS connection of another node. The caller must check that the certificate names the same node as the transport handshake.
     ///
     /// # Errors
-    /// If the other side does not use TLS, or does not show a valid certificate.
+    /// If the other side does not use TLS, or does not present a valid certificate.
     pub async fn accept_node(&self, stream: TcpStream) -> io::Result<(Stream, Shown)> {
         let loaded = Arc::clone(&self.loaded.borrow());
         let accepted = TlsAcceptor::from(Arc::clone(&loaded.from_nodes)).accept(stream).await;
@@ -127,18 +126,18 @@ impl Tls {
         Ok((stream, shown.ok_or(io::ErrorKind::PermissionDenied)?))
     }
 
-    /// Accepts the connection of a client, which may show a certificate.
+    /// Accepts the connection of a client, which may present a certificate.
     ///
     /// # Errors
-    /// If the client does not use TLS, or shows an invalid certificate.
+    /// If the client does not use TLS, or presents an invalid certificate.
     pub async fn accept_client(&self, stream: TcpStream) -> io::Result<(Stream, Option<Shown>)> {
         let loaded = Arc::clone(&self.loaded.borrow());
         let accepted = TlsAcceptor::from(Arc::clone(&loaded.from_clients)).accept(stream).await;
         loaded.look_at(accepted.map(TlsStream::from))
     }
 
-    /// Waits until a new connection with this certificate would be refused, because it has expired or the authority was
-    /// replaced. Returns the reason. Connections between nodes last for months.
+    /// Waits until a new connection with this certificate would be refused, because it has expired or the authority was replaced. Returns the reason.
+    /// The check in the handshake is not enough, because connections between nodes last for months.
     pub async fn until_refused(&self, shown: &Shown) -> String {
         let mut changes = self.loaded.subscribe();
         loop {
@@ -147,7 +146,7 @@ impl Tls {
                 return in_words(&error);
             }
             tokio::select! {
-                // This handle keeps the sender alive.
+                // `changed` cannot fail, because `self` owns the sender of the channel.
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(CHECK_EVERY) => {}
             }
@@ -155,13 +154,13 @@ impl Tls {
     }
 }
 
-/// The certificate that the other side of a connection has shown.
+/// The certificate that the other side of a connection presented in the TLS handshake.
 #[derive(Clone, Debug)]
 pub struct Shown {
-    /// The node or client that it names.
+    /// The node or client to which the certificate was issued.
     pub holder: Holder,
     pub(crate) chain: Vec<CertificateDer<'static>>,
-    /// Whether the other side has accepted the connection.
+    /// Whether the side that presented the certificate is the TLS server of the connection.
     pub(crate) by_server: bool,
 }
 
@@ -194,9 +193,9 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// How often the folder is read again.
+/// The interval between two reloads of the certificate files.
 const RELOAD_EVERY: Duration = Duration::from_secs(10);
 /// How often the certificate of an open connection is checked again.
 const CHECK_EVERY: Duration = Duration::from_secs(600);
-/// How long before its end the own certificate is reported.
+/// How long before its certificate expires the node logs a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3_600);

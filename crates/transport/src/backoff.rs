@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// The pauses of one link.
+/// The exponential backoff between the connection attempts of one link.
 #[derive(Debug)]
 pub(crate) struct ReconnectPauses {
     first_ms: u64,
@@ -18,7 +18,7 @@ impl ReconnectPauses {
     pub(crate) fn new(first_ms: u64, max_ms: u64, seed: u128) -> ReconnectPauses {
         let folded = (seed ^ (seed >> 64)) & u128::from(u64::MAX);
         let state = u64::try_from(folded).expect("masked to 64 bits");
-        // Xorshift never leaves the state zero.
+        // The state must not be zero: xorshift would then return only zeros.
         ReconnectPauses { first_ms, max_ms, failures: 0, state: state.max(1) }
     }
 
@@ -30,7 +30,7 @@ impl ReconnectPauses {
         Duration::from_millis(self.random() % bound_ms.saturating_add(1))
     }
 
-    /// Called after a connection that has lasted.
+    /// Returns to the shortest pause. Called after a connection that stayed open long enough.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }

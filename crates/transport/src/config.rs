@@ -29,18 +29,18 @@ pub struct TransportConfig {
     /// How many bytes of frames of all connections may wait in the inbox. It is several times `inbound_bytes_max`, so
     /// that one peer cannot take the space of the others.
     pub inbound_bytes_total_max: usize,
-    /// How many connections may be in their handshake. One more ends the oldest.
+    /// How many incoming connections may be in their handshake at once. Above the limit the oldest is closed.
     pub handshakes_max: usize,
-    /// How many connections all nodes together may have to this one. One more ends the oldest. At least two for each
+    /// How many incoming connections this node keeps. Above the limit the oldest is closed. Allow at least two for each
     /// member.
     pub connections_max: usize,
-    /// How many connections all nodes together may have that are not members. One more ends the oldest.
+    /// How many incoming connections from non-members this node keeps. Above the limit the oldest is closed.
     pub strangers_max: usize,
     /// The time limit for resolving an address, and for connecting to one of the results, in milliseconds.
     pub connect_timeout_ms: u64,
     /// The time limit for a handshake on both sides, in milliseconds.
     pub handshake_timeout_ms: u64,
-    /// If the socket takes no byte for this long, the connection is closed, in milliseconds.
+    /// A connection is closed if its socket accepts no byte for this many milliseconds.
     pub write_timeout_ms: u64,
     /// How long sent bytes may stay unacknowledged by the peer's operating system, in milliseconds (Linux only).
     /// Without this limit TCP retries a silently broken connection more and more rarely, and it recovers minutes
@@ -49,14 +49,14 @@ pub struct TransportConfig {
     /// The upper bound of the first pause before a new attempt to connect, in milliseconds. It doubles with each
     /// failure.
     pub backoff_first_ms: u64,
-    /// The largest pause between two attempts, in milliseconds.
+    /// The largest pause between two attempts to connect, in milliseconds.
     pub backoff_max_ms: u64,
     /// After this time without data the operating system probes the connection, in milliseconds (rounded up to
     /// seconds).
     pub keepalive_idle_ms: u64,
-    /// The time between two such probes, in milliseconds (rounded up to seconds).
+    /// The time between two TCP keepalive probes, in milliseconds (rounded up to seconds).
     pub keepalive_interval_ms: u64,
-    /// After this many unanswered probes the connection is closed.
+    /// After this many unanswered TCP keepalive probes the connection is closed.
     pub keepalive_probes: u32,
     /// The newest version of the wire format that this node speaks, at most [`WIRE_VERSION_MAX`]. Each connection
     /// uses the newest version that both sides speak.
@@ -175,5 +175,5 @@ impl TransportConfig {
     }
 }
 
-/// The largest budget in bytes: the semaphore counts in 32 bits.
+/// The upper limit for `inbound_bytes_max` and `inbound_bytes_total_max`: their semaphores take 32-bit counts.
 const INBOUND_BYTES_CAP: usize = 1 << 30;

@@ -13,9 +13,9 @@ use crate::error::{LinkError, Refusal, RefusalCode};
 /// The identity of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// Its cluster. A connection from another cluster is refused.
+    /// The cluster of the node. A connection from another cluster is refused.
     pub cluster: ClusterId,
-    /// Its group within the cluster.
+    /// The Raft group of the node within the cluster.
     pub group: GroupId,
     /// The node's id.
     pub node: NodeId,
@@ -24,7 +24,7 @@ pub struct Identity {
     pub incarnation: u128,
 }
 
-/// The facts about its data folder that a node shows in each handshake.
+/// The incarnation and the start that a node sends in each handshake. They identify its data folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shown {
     /// The incarnation of the folder.
@@ -36,9 +36,9 @@ pub struct Shown {
 /// Which of the two nodes opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Opener {
-    /// This node: the peer answers at an address that the settings, the log or another peer named.
+    /// This node opened the connection, to an address from the settings, the log or another peer.
     ThisNode,
-    /// The peer: only its own message says which node it is.
+    /// The peer opened the connection, so no known address confirms the node id that it claims.
     Peer,
 }
 
@@ -51,7 +51,7 @@ pub enum PeerFault {
     /// The node is known with another incarnation: its disk was replaced, or another process runs on a copy.
     #[error("its incarnation was {known:032x} before")]
     OtherIncarnation {
-        /// The known incarnation.
+        /// The incarnation that this node has recorded for the peer.
         known: u128,
     },
     /// A newer start of the node is known: it runs on an older copy of its data folder, or another process runs on a
@@ -106,20 +106,20 @@ impl PeerFault {
 /// The identity of this node and its checks of other nodes.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// The identity of this node. Its incarnation is never sent unchanged.
+    /// The identity of this node. Peers never see its incarnation, only the value from `incarnation_for`.
     pub identity: Identity,
     /// The incarnation that this node shows to a peer. Each peer sees a different one, so that no peer can pretend to
     /// be this node.
     pub incarnation_for: Arc<dyn Fn(NodeId) -> u128 + Send + Sync>,
-    /// The limits.
+    /// The limits and timeouts of the connections.
     pub config: TransportConfig,
     /// The certificates of this node. Without them connections are not encrypted.
     pub tls: Option<Tls>,
-    /// The current start of this node. It changes if a peer knows a newer one.
+    /// Returns the current start of this node. The node takes a higher start number if a peer knows a newer start.
     pub start: Arc<dyn Fn() -> StartId + Send + Sync>,
-    /// Whether this node accepts a node with these facts. It is called in each handshake of either direction, after
-    /// cluster, group and node ids were checked, on a thread that may block, because the caller reads and writes its
-    /// durable file of known peers.
+    /// Decides whether this node accepts a peer with the given incarnation and start. Called in each incoming and
+    /// outgoing handshake, after cluster, group and node ids were checked. It runs on a thread that may block, because
+    /// it reads and writes the file of known peers.
     pub check_peer: Arc<dyn Fn(NodeId, Shown, Opener) -> Result<(), PeerFault> + Send + Sync>,
     /// Whether an accepted node is a member. All other nodes share a small part of the limits for connections and
     /// bytes.

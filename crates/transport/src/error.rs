@@ -33,7 +33,7 @@ pub enum FrameError {
     /// Flags that the agreed version does not define.
     #[error("the frame carries unknown flags {flags:#04x}")]
     UnknownFlags {
-        /// The flags.
+        /// The flags byte in the header of the frame.
         flags: u8,
     },
     /// The length exceeds the limit. No memory was allocated for it.
@@ -41,7 +41,7 @@ pub enum FrameError {
     TooLarge {
         /// The length that the header names.
         len_bytes: u64,
-        /// The limit.
+        /// The largest permitted body, in bytes.
         max_bytes: u64,
     },
     /// Header and body do not match the checksum.
@@ -82,7 +82,7 @@ pub enum HandshakeError {
     TooLarge {
         /// The length that the header names.
         len_bytes: usize,
-        /// The limit.
+        /// The largest permitted body of a handshake message, in bytes.
         max_bytes: usize,
     },
     /// The checksum does not match.
@@ -91,7 +91,7 @@ pub enum HandshakeError {
     /// The checksum is correct, but the content is not valid.
     #[error("invalid handshake message: {what}")]
     Malformed {
-        /// A description.
+        /// A description of the invalid content.
         what: &'static str,
     },
 }
@@ -99,13 +99,13 @@ pub enum HandshakeError {
 /// Why a connection is refused, as a code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusalCode {
-    /// There is no common version.
+    /// The two nodes have no version of the wire format in common.
     NoCommonVersion,
     /// The caller belongs to another cluster.
     WrongCluster,
     /// The caller belongs to another group.
     WrongGroup,
-    /// The caller looked for another node.
+    /// The caller wanted to reach a different node, or has the same id as the called node.
     WrongNode,
     /// The called node does not know the caller as a member.
     UnknownNode,
@@ -115,7 +115,7 @@ pub enum RefusalCode {
     Unanswered,
     /// The called node knows a newer start of the caller. The refusal names it.
     OlderStart,
-    /// The certificate of one node names another node.
+    /// The certificate of a node was issued for a different node id.
     WrongCertificate,
     /// A code that this build does not know. The text gives the reason.
     Other(u8),
@@ -138,14 +138,14 @@ impl fmt::Display for RefusalCode {
     }
 }
 
-/// A refusal, with advice.
+/// The answer that refuses a handshake: the reason, and advice for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// The reason as a code.
     pub code: RefusalCode,
     /// The reason and what to do, as text.
     pub text: String,
-    /// The newest start of the caller that the called node knows, if that is the reason. An optional field.
+    /// The newest start of the caller that the called node knows. Set only with the code `OlderStart`.
     pub known_start: Option<StartId>,
 }
 
@@ -204,7 +204,7 @@ pub enum LinkError {
     /// A newer connection of the same peer has taken over, or this node closed the connection.
     #[error("replaced by a newer connection of the same peer, or closed by this node")]
     Replaced,
-    /// More than `handshakes_max` others connected before this caller completed its handshake.
+    /// The handshake was aborted, because more than `handshakes_max` were running and it was the oldest.
     #[error("closed for newer callers: the handshake was not complete")]
     CrowdedOut,
     /// The node is stopping.

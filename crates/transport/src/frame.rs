@@ -24,10 +24,10 @@ pub const WIRE_VERSION_MAX: u16 = 1;
 /// The length of a frame's header in bytes.
 pub const FRAME_HEADER_BYTES: usize = 12;
 
-/// A body smaller than this share of the read buffer is copied: see [`FrameReader`].
+/// A body smaller than `read_buffer_bytes / COPY_SHARE` is copied out of the read buffer: see [`FrameReader`].
 const COPY_SHARE: usize = 8;
 
-/// If less than this share of the read buffer is free, a new buffer is allocated.
+/// If less than `read_buffer_bytes / SPARE_SHARE` is free in the read buffer, the reader reserves more memory.
 const SPARE_SHARE: usize = 4;
 
 /// A message between two nodes. The transport only knows its kind.
@@ -124,7 +124,7 @@ impl FrameReader {
         Ok(Some(Frame { kind: head[4], body }))
     }
 
-    /// Checks the end of the connection.
+    /// Checks that no incomplete frame is left when the connection has ended.
     ///
     /// # Errors
     /// The connection ended in the middle of a frame.

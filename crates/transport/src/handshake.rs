@@ -53,7 +53,7 @@ pub struct Welcome {
     pub version: u16,
     /// The called node.
     pub node: NodeId,
-    /// The facts about its data folder.
+    /// The incarnation and the current start of the called node.
     pub shown: Shown,
 }
 
@@ -62,7 +62,7 @@ pub struct Welcome {
 pub enum Answer {
     /// The caller may send frames.
     Welcome(Welcome),
-    /// The called node closes the connection.
+    /// The called node refuses the handshake and closes the connection.
     Refused(Refusal),
 }
 
@@ -125,8 +125,8 @@ impl Hello {
         Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, ..hello })
     }
 
-    /// Checks everything except the incarnation, as the called node `local`, which speaks no version above
-    /// `version_max`. Returns the version for the connection.
+    /// Checks the caller's versions, cluster, group and node ids against the called node `local`, which speaks no
+    /// version above `version_max`. Returns the version for the connection.
     ///
     /// # Errors
     /// The refusal to answer with.
@@ -143,7 +143,7 @@ impl Hello {
             return Err(Refusal { code: RefusalCode::NoCommonVersion, text, known_start: None });
         };
         if self.from.cluster != local.cluster {
-            // The cluster id goes only to the log of this node, because a stranger who knows it could connect.
+            // The refusal does not contain the cluster id, because an attacker could use the id to connect.
             let text = format!(
                 "{node} belongs to another cluster than {caller}: give all nodes of a cluster the same cluster token and the same \
                  list of initial members, and check the address under which {caller} looks for {}",
@@ -169,7 +169,7 @@ impl Hello {
 }
 
 impl Answer {
-    /// Encodes the message. A text above the limit is cut.
+    /// Encodes the answer. The text of a refusal is truncated to `REFUSAL_TEXT_BYTES_MAX`.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Answer::Welcome(welcome) => {
@@ -328,7 +328,7 @@ fn open(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
         let http = words.iter().any(|word| bytes.starts_with(word));
         return Err(match bytes {
             _ if http => HandshakeError::Http,
-            // The beginning of a handshake or an alert of TLS: its version follows.
+            // A TLS record begins with its type (alert or handshake) and the major version 3.
             [0x15 | 0x16, 3, ..] => HandshakeError::Tls,
             [0x15 | 0x16] => HandshakeError::Incomplete,
             _ => HandshakeError::WrongMagic,
@@ -428,7 +428,7 @@ const KIND_REFUSED: u8 = 3;
 mod tests {
     use super::newest_common_version;
 
-    /// All pairs of ranges within 0 to 3, compared with the definition.
+    /// Compares `newest_common_version` with a brute-force search, for all pairs of version ranges within 0 to 3.
     #[test]
     fn the_newest_version_of_both_is_spoken() {
         let ranges = || (0..4u16).flat_map(|min| (min..4).map(move |max| min..=max));

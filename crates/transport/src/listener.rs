@@ -30,12 +30,12 @@ pub struct Inbound {
     pub from: NodeId,
     /// At least one and at most `inbound_batch_len_max` frames.
     pub frames: Vec<Frame>,
-    /// The part of the budget in bytes that the frames take. Keep it with them and drop it when they are taken from
-    /// the inbox.
+    /// The bytes that the frames reserve in the inbox's memory budget. Keep this value with the frames, and drop it
+    /// when they are taken from the inbox.
     pub room: Room,
 }
 
-/// A part of `inbound_bytes_max` and of `inbound_bytes_total_max`. Dropping it frees the part.
+/// A reservation of bytes against `inbound_bytes_max` and `inbound_bytes_total_max`. Dropping it releases the bytes.
 #[derive(Debug)]
 pub struct Room(#[expect(dead_code, reason = "dropping it is its use")] [OwnedSemaphorePermit; 2]);
 
@@ -46,7 +46,7 @@ pub struct InboundStatus {
     pub connected: Vec<NodeId>,
     /// Frames received since the start.
     pub frames_received: u64,
-    /// Their bytes, headers included.
+    /// Bytes received since the start, frame headers included.
     pub bytes_received: u64,
     /// Connections that ended before their handshake was complete.
     pub handshakes_failed: u64,
@@ -175,9 +175,9 @@ struct ListenerState {
 /// Budgets for the bytes of waiting frames. Each connection of a member also has a budget of its own.
 #[derive(Debug)]
 struct InboundBudgets {
-    /// Shared by all connections.
+    /// The byte budget that all connections share.
     all: Arc<Semaphore>,
-    /// Shared by the connections of nodes that are not members.
+    /// The byte budget that the connections of non-members share.
     strangers: Arc<Semaphore>,
 }
 
@@ -185,9 +185,9 @@ struct InboundBudgets {
 #[derive(Debug)]
 struct Accepted {
     number: u64,
-    /// Closes it.
+    /// Cancelling this token closes the connection.
     end: CancellationToken,
-    /// Cancelled once its task delivers no more frames.
+    /// Cancelled once the task of the connection delivers no more frames.
     ended: CancellationToken,
     is_member: bool,
 }
@@ -205,7 +205,7 @@ struct Connections {
     last_failure: Option<LoggedFailure>,
 }
 
-/// A failed handshake in the log of this node.
+/// The reason and the time of a warning about a failed handshake.
 #[derive(Debug)]
 struct LoggedFailure {
     reason: String,
@@ -213,8 +213,8 @@ struct LoggedFailure {
 }
 
 impl Connections {
-    /// Whether a failed handshake is logged as a warning: once for each new reason, and at most once a second.
-    /// Without this limit anyone who can reach the port could fill the disk with log lines.
+    /// Whether a failed handshake is logged as a warning: once for each new reason, and at most once a second. Without
+    /// this limit any host that can reach the port could fill the disk with log lines.
     fn is_worth_a_warning(&mut self, reason: &str, now: Instant) -> bool {
         let is_known = |last: &LoggedFailure| last.reason == reason || now - last.at < WARNING_PAUSE;
         if self.last_failure.as_ref().is_some_and(is_known) {
@@ -224,7 +224,7 @@ impl Connections {
         true
     }
 
-    /// Ends the oldest of the connections that are `counted`, if there are more than `len_max`.
+    /// Closes the oldest connection that matches `counted`, if more than `len_max` connections match.
     fn end_oldest(&mut self, len_max: usize, counted: impl Fn(&Accepted) -> bool) {
         let all = || self.connections.iter().filter(|(_, connection)| counted(connection));
         if all().count() > len_max
@@ -323,7 +323,7 @@ where
         let connection = Accepted { number, end: end.clone(), ended, is_member };
         let older = shared.register(peer, lane, connection);
         let since = Instant::now();
-        // A node that this peer refuses gets two connections a second from it. They end at once, and would fill the log.
+        // Logged after a delay: a peer that refuses this node connects and disconnects twice a second, which would fill the log.
         let told = async {
             tokio::time::sleep(BRIEF).await;
             tracing::info!(%peer, "a peer has connected");
@@ -369,7 +369,7 @@ where
         loop {
             let count = match stream.read_buf(reader.space()).await {
                 Ok(count) => count,
-                // TLS reports the end of a connection in this way if the other side ended without a word.
+                // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
                 Err(source) => return LinkError::Io { doing: "reading", source },
             };
@@ -400,7 +400,7 @@ where
             let end = take_frames(reader, &mut frames, config.inbound_batch_len_max);
             if !frames.is_empty() {
                 self.shared.counts.frames_received.fetch_add(frames.len() as u64, Ordering::Relaxed);
-                // One read may bring a little more than the largest frame. Then the batch takes the whole budget.
+                // The frames of one read may slightly exceed the byte budget of the connection. Then they reserve the whole budget.
                 let bytes = inbox_bytes(&frames).min(config.inbound_bytes_max);
                 let bytes = u32::try_from(bytes).expect("the bound on inbound_bytes_max fits 32 bits");
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
@@ -416,9 +416,8 @@ where
     }
 }
 
-/// How much of the budget these frames take, in bytes. Each message counts about the size of its decoded form in
-/// addition to its frame. Without that a peer could fill the memory, and the time of the loop, with messages of a few
-/// bytes.
+/// The bytes that `frames` take from the inbox's memory budget: their length, plus an estimate for each decoded
+/// message. Without the estimate a peer could exhaust memory and processor time with many tiny messages.
 fn inbox_bytes(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| frame.wire_len_bytes() + MESSAGE_BYTES).sum()
 }
@@ -546,9 +545,9 @@ impl ListenerState {
 
 /// The pause after an error of `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How many bytes a waiting message counts in addition to its frame.
+/// The estimated size of a decoded message. It counts toward the inbox's byte budget in addition to the frame.
 const MESSAGE_BYTES: usize = 128;
-/// Connections that end within this time are not logged.
+/// Connections that end within this time are logged only at debug level, unless they sent an invalid message.
 const BRIEF: Duration = Duration::from_secs(1);
 /// The shortest time between two warnings about failed handshakes.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);
@@ -562,15 +561,15 @@ mod tests {
     use super::{Connections, MESSAGE_BYTES, inbox_bytes};
     use crate::frame::Frame;
 
-    /// Q09: only the bytes of the frames were counted. A budget of 32 MiB held 1.6 million messages, which took 160
-    /// MiB.
+    /// Regression test: only the bytes of the frames were counted. A budget of 32 MiB held 1.6 million messages, which
+    /// took 160 MiB (Q09).
     #[test]
     fn small_messages_take_their_memory_from_the_budget() {
         let frames = vec![Frame { kind: 1, body: Bytes::new() }; 1_000];
         assert!(inbox_bytes(&frames) > 1_000 * MESSAGE_BYTES);
     }
 
-    /// Callers with ever new reasons caused a log line each, as fast as they could connect.
+    /// Regression test: each handshake that failed for a new reason caused a warning, without a rate limit.
     #[test]
     fn failed_handshakes_do_not_fill_the_log() {
         let (mut state, begin) = (Connections::default(), Instant::now());

@@ -31,16 +31,16 @@ use crate::task::{self, Task};
 pub enum LinkEvent {
     /// The link is connected. Frames can be sent.
     Up {
-        /// The peer.
+        /// The peer to which the link is connected.
         peer: NodeId,
         /// The incarnation of the peer, accepted by `check_peer`.
         incarnation: u128,
-        /// The number of the start that this node showed, accepted by the peer.
+        /// The start number that this node sent in the handshake and that the peer accepted.
         start: u64,
     },
     /// The peer has refused the connection, because it knows a newer start of this node.
     OlderStart {
-        /// The peer.
+        /// The peer that refused the connection.
         peer: NodeId,
         /// The newest start of this node that the peer claims to know.
         known: StartId,
@@ -49,9 +49,9 @@ pub enum LinkEvent {
     Disowned,
     /// The link has lost its connection. Frames that were queued or on their way may be lost.
     Down {
-        /// The peer.
+        /// The peer to which the connection was lost.
         peer: NodeId,
-        /// The reason as text.
+        /// Why the connection was lost, as text.
         reason: String,
     },
 }
@@ -59,7 +59,7 @@ pub enum LinkEvent {
 /// The state of a link, for metrics and status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// The peer.
+    /// The peer to which the link connects.
     pub peer: NodeId,
     /// The address of the peer.
     pub address: String,
@@ -71,7 +71,7 @@ pub struct LinkStatus {
     pub unknown_to_peer: bool,
     /// Frames written to the socket since the start.
     pub frames_sent: u64,
-    /// Their bytes, headers included.
+    /// Bytes written to the socket since the start, frame headers included.
     pub bytes_sent: u64,
     /// Frames that were refused or dropped.
     pub frames_dropped: u64,
@@ -79,7 +79,7 @@ pub struct LinkStatus {
     pub failures: u64,
     /// Frames in the queue.
     pub queue_len: usize,
-    /// Their bytes.
+    /// The bytes of the frames that are queued or being written.
     pub queue_bytes: usize,
 }
 
@@ -227,8 +227,8 @@ impl Worker {
                     Ok((stream, certificate, up)) => {
                         let since = Instant::now();
                         self.serve(stream, certificate, up, &inbox, &wrap).await;
-                        // Without this condition two nodes that always close their connection would connect many
-                        // times a second.
+                        // Only a long-lived connection resets the backoff. Otherwise a peer that closes each connection
+                        // at once would cause many reconnects a second.
                         if since.elapsed() >= self.endpoint.config.backoff_max() {
                             self.backoff.reset();
                         }
@@ -275,7 +275,7 @@ impl Worker {
         let peer = self.shared.peer;
         *self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.shared.unknown_to_peer.store(false, Ordering::Relaxed);
-        // This is set before the event is sent, so that the receiver of the event can send at once.
+        // `connected` is set before the event is sent, so that the receiver of the event can send at once.
         self.shared.connected.store(true, Ordering::Release);
         tracing::info!("connected");
         // If the inbox is closed, the node is stopping, and `stop` ends this task.
@@ -458,7 +458,7 @@ impl Worker {
         self.shared.unknown_to_peer.store(unknown, Ordering::Relaxed);
         let reason = error.to_string();
         let mut last = self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner);
-        // Both connections to a peer fail in the same way, so one of them is logged.
+        // Both connections to a peer fail in the same way, so the bulk connection logs only at debug level.
         if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk {
             tracing::debug!(address = %self.shared.address, %reason, "not connected");
         } else {
@@ -474,7 +474,7 @@ async fn watch(read: &mut ReadHalf<Stream>) -> LinkError {
     let mut byte = [0u8; 1];
     match read.read(&mut byte).await {
         Ok(0) => LinkError::Closed { doing: DOING },
-        // TLS reports the end of a connection in this way if the other side ended without a word.
+        // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => LinkError::Closed { doing: DOING },
         Ok(_) => HandshakeError::Malformed {
             what: "bytes follow the answer on a connection that only carries frames the other way",
@@ -484,9 +484,8 @@ async fn watch(read: &mut ReadHalf<Stream>) -> LinkError {
     }
 }
 
-/// Writes all bytes. The time limit holds for each part that the socket takes, not for the whole: over a slow network
-/// a large frame takes longer. If the connection were closed in the middle of the frame, each retry would fail in the
-/// same way.
+/// Writes all bytes. The timeout applies to each partial write, not to the total, because a large frame takes long over
+/// a slow network. With a total timeout, each retry of such a frame would fail again.
 async fn write_all(
     write: &mut (impl AsyncWrite + Unpin),
     mut bytes: &[u8],
@@ -502,7 +501,7 @@ async fn write_all(
             Err(source) => return Err(LinkError::Io { doing: DOING, source }),
         }
     }
-    // An encrypted connection may still hold the last bytes.
+    // TLS may still buffer the last bytes, so flush them.
     match timeout(Duration::from_millis(write_timeout_ms), write.flush()).await {
         Ok(flushed) => flushed.map_err(|source| LinkError::Io { doing: DOING, source }),
         Err(_) => Err(LinkError::Timeout { doing: DOING, after_ms: write_timeout_ms }),
@@ -524,8 +523,8 @@ mod tests {
     use super::write_all;
     use crate::error::LinkError;
 
-    /// The time limit covered the whole frame. Over a slow network the connection was closed in the middle of each
-    /// large frame, and the frame never arrived.
+    /// Regression test: the time limit covered the whole frame. Over a slow network the connection was closed in the
+    /// middle of each large frame, and the frame never arrived.
     #[tokio::test(start_paused = true)]
     async fn a_slow_peer_gets_a_large_frame_and_a_peer_that_reads_nothing_is_given_up() {
         let (mut near, mut far) = tokio::io::duplex(64);

@@ -26,7 +26,7 @@ pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Resul
     Ok(())
 }
 
-/// The operating systems count keepalive times in seconds, and zero would switch the probes off.
+/// Rounds up to whole seconds, at least 1, because operating systems count keepalive times in seconds.
 fn whole_seconds(time_ms: u64) -> Duration {
     Duration::from_secs(time_ms.div_ceil(1_000).max(1))
 }

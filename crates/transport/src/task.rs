@@ -13,14 +13,14 @@ use tracing::Instrument;
 pub(crate) enum Task {
     /// Connects to one peer and sends to it. Ends when its token is cancelled.
     Link {
-        /// This node.
+        /// The id of the local node.
         node: NodeId,
-        /// The peer.
+        /// The peer to which the task connects.
         peer: NodeId,
     },
     /// Accepts connections. Ends when its token is cancelled.
     Accept {
-        /// This node.
+        /// The id of the local node.
         node: NodeId,
     },
     /// Serves one connection that a peer opened. Ends with the connection or when its token is cancelled.
@@ -32,11 +32,11 @@ pub(crate) enum Task {
 
 /// Starts a task.
 pub(crate) fn spawn(tasks: &TaskTracker, task: Task, future: impl Future<Output = ()> + Send + 'static) {
-    // Spans of the highest level are in every line, whatever the log level is.
+    // The spans have the level `error`, so that they appear in the log lines at every log level.
     let span = match task {
         Task::Link { node, peer } => tracing::error_span!("link", %node, %peer),
         Task::Accept { node } => tracing::error_span!("accept", %node),
-        // It is started within the accept task, so the lines already name this node.
+        // The accept task starts this task, and its span already names the local node.
         Task::Inbound { address } => tracing::error_span!("inbound", %address),
     };
     tasks.spawn(future.instrument(span));

@@ -126,7 +126,7 @@ async fn a_rolling_restart_with_leases_always_finds_a_successor() {
     let begin = Instant::now();
     for _ in 0..setting("E2E_ROLLS").unwrap_or(1) {
         for _ in 0..cluster.size() {
-            // The leader each time: the other nodes have just started.
+            // Always restarts the current leader, so that it must hand over to nodes that may have just started.
             let leader = cluster.leader().expect("a node leads");
             let restarted = Instant::now();
             cluster.stop(leader).expect("it stops in order");

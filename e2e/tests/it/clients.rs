@@ -1,5 +1,5 @@
-//! The clients in Rust, Python and TypeScript do the same, also while the leader is killed. Each non-Rust client has a driver that takes calls as JSON lines. The examples of
-//! their READMEs give the shown output.
+//! The clients in Rust, Python and TypeScript behave alike, even while the leader is killed. Each non-Rust client has a
+//! driver that takes calls as JSON lines. The examples of their READMEs give the shown output.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -58,7 +58,7 @@ impl Driver {
         Ok(Driver::Other(child, stdin, BufReader::new(stdout)))
     }
 
-    /// The answer, or `{"code", "fate"}` of an error.
+    /// Makes a call through the client. Returns the answer, or `{"code", "fate"}` for an error.
     async fn ask(&mut self, call: &str, mut fields: Value) -> Value {
         let (_, stdin, stdout) = match self {
             Driver::Rust(client, watch) => return ask_rust(client, watch, call, &fields).await,
@@ -158,14 +158,14 @@ async fn all_clients_do_the_same_although_the_leader_dies() {
     }
 }
 
-/// The common tests.
+/// Runs the checks that the client of each language must pass.
 async fn behaves(client: &mut Driver, cluster: &mut Cluster) {
     let applied = client.ask("apply", json!({ "machine": "job", "definition": JOB })).await;
     assert_eq!(applied["created"], true, "{applied}");
     let own = connect_patiently(&cluster.endpoints());
     let mut first = own.watch(EventFilter::default(), None);
     let create = |id: usize| json!({ "machine": "job", "id": id.to_string(), "context": { "url": "u" }, "key": format!("k{id}") });
-    // The position before all jobs is that of an event in another machine. The watch does not see what happens before it is connected.
+    // Gets a feed position before all jobs from an event of another machine. Retries, because the watch misses events before it is connected.
     let mut event = None;
     while event.is_none() {
         let create = CreateInstance::default();
@@ -212,7 +212,7 @@ async fn behaves(client: &mut Driver, cluster: &mut Cluster) {
     let counts = client.ask("count", json!({ "machine": "job" })).await;
     assert_eq!((&counts["Queued"], &counts["Running"], &counts["Done"]), (&json!(10), &json!(19), &json!(1)));
 
-    // Each change once and in order, also when the node of the reader dies in between.
+    // The watch must deliver each change once and in order, even if its node dies in between.
     let mut watch = async |count: u64| {
         let events =
             client.ask("watch", json!({ "machine": "job", "position": position, "count": count })).await;

@@ -11,8 +11,8 @@ use crate::faults::{SOME, loaded, verify};
 use crate::history::{Change, changes_so_far};
 use crate::load::{Load, connect_patiently};
 
-/// The largest difference between the time of the log and the system time: the limit of the nodes, and the time that this machine may need between two
-/// readings.
+/// The tolerated difference between log timestamps and the system time. It covers the clock skew that nodes accept, and
+/// delays of a slow test machine.
 const APART: Duration = Duration::from_secs(60);
 
 /// All changes of all instances, in the order of the log. The load continues, so an instance may not exist yet.

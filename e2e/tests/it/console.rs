@@ -1,5 +1,5 @@
-//! The console in a real browser, as its users click through it. Without `chromium` the tests are skipped. With `E2E_PICTURES=FOLDER` they also write pictures
-//! of each view, and those of the tour in the README.
+//! The console in a real browser, as its users click through it. Without `chromium` the tests are skipped. With
+//! `E2E_PICTURES=FOLDER` they also write screenshots of each view, and those of the tour in the README.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ fn run(dev: &Dev, args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Some orders in each state.
+/// Defines the machine `order` and creates some orders in each state.
 fn make_orders(dev: &Dev, dir: &Path) {
     let (definition, rows) = (dir.join("order.toml"), dir.join("orders.jsonl"));
     std::fs::write(&definition, ORDER).expect("it can be written");
@@ -70,14 +70,14 @@ fn make_orders(dev: &Dev, dir: &Path) {
     }
 }
 
-/// A folder for pictures, if they are wanted.
+/// The folder for screenshots, if `E2E_PICTURES` is set.
 fn pictures() -> Option<PathBuf> {
     let folder = PathBuf::from(std::env::var_os("E2E_PICTURES")?);
     std::fs::create_dir_all(&folder).expect("the folder for the pictures");
     Some(folder)
 }
 
-/// Takes pictures of a view, wide and narrow, light and dark.
+/// Takes screenshots of a view, wide and narrow, light and dark.
 fn picture(browser: &mut Browser, view: &str) {
     for (width, height) in [(1_440, 900), (360, 740)] {
         for scheme in ["light", "dark"] {
@@ -87,7 +87,7 @@ fn picture(browser: &mut Browser, view: &str) {
     }
 }
 
-/// Takes a picture if pictures are wanted.
+/// Takes a screenshot if `E2E_PICTURES` is set.
 fn take(browser: &mut Browser, (width, height): (u32, u32), name: &str) {
     let Some(folder) = pictures() else { return };
     browser.size(width, height).expect("a size");
@@ -98,7 +98,7 @@ fn take(browser: &mut Browser, (width, height): (u32, u32), name: &str) {
     browser.picture(&folder.join(format!("{name}.png"))).expect("a picture");
 }
 
-/// The size of the tour.
+/// The width and height in pixels of the screenshots for the tour in the README.
 const TOUR: (u32, u32) = (1_000, 720);
 
 #[test]
@@ -137,7 +137,7 @@ fn each_view_shows_the_cluster() {
     }
 }
 
-/// The keyboard alone is enough: the focus stays where it is while the page shows new values. The answer to the first attempt is lost, and nothing is done twice.
+/// Sends a proposal with the keyboard alone, so page updates must keep the focus. The first answer is lost; the retry must not be applied twice.
 #[test]
 fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     let Some(mut browser) = permitted(Browser::start()) else { return };
@@ -183,7 +183,7 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     let made =
         browser.wait("document.querySelector('pre')?.innerText").expect("the new instance").to_string();
     assert!(made.contains("bob") && made.contains("false"), "the other field has its default: {made}");
-    // A page in the background must not work all the time: this would never answer.
+    // A hidden page must not run a busy loop. If it did, the timer below would never fire.
     browser.value("Object.defineProperty(document, 'hidden', { value: true })").expect("it is hidden");
     browser.value("location.hash = '#/'").expect("a view");
     browser.value("new Promise((done) => setTimeout(done, 1000))").expect("it rests");
@@ -201,7 +201,7 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     browser.wait(&format!("{acknowledged} > 0")).expect("changes");
     let leader = "[...document.querySelectorAll('tr')].find((row) => row.querySelector('.good.state'))?.cells[0].innerText";
     let mut before = browser.wait(leader).expect("a leader").as_str().expect("a name").to_owned();
-    // A node that is paused is as bad as a dead one, and its connections stay open.
+    // The leader is first killed, then the next one is paused. A paused node answers nothing, but its connections stay open.
     take(&mut browser, TOUR, "tour-3");
     for (order, repair) in [("kill", "start"), ("pause", "resume")] {
         let node = before.trim_start_matches('n').to_owned();
@@ -223,7 +223,7 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Change')").expect("the end");
     let text = browser.value("document.querySelector('main').innerText").expect("a text").to_string();
     assert!(text.contains("None is lost, none was applied twice."), "{text}");
-    // The oldest entry is the last one.
+    // The page lists the periods without a leader, newest first. So the last one is the period after the kill.
     let before = text.rsplit(" s without a leader").nth(1).expect("an entry");
     let gap = before.rsplit(' ').next().and_then(|seconds| seconds.parse().ok());
     // The other nodes wait for an election timeout of a second before they elect another leader.
@@ -278,7 +278,7 @@ fn a_reader_sees_no_button_that_would_be_refused() {
         assert_eq!(found, buttons, "{role}");
         browser.value("sessionStorage.clear()").expect("signed out");
     }
-    // The machine `order` has a transition with a role of its own.
+    // In the machine `order`, the event `refund` needs the role `support`.
     for (name, more, refunds) in [("ann", &["--role", "support:order"][..], true), ("bob", &[], false)] {
         let made = run(&[&["-o", "json", "token", "create", name, "--role", "proposer"], more].concat());
         let made: Value = serde_json::from_str(&made).expect("JSON");

@@ -11,7 +11,7 @@ use crate::load::Load;
 const CLIENTS: usize = 8;
 /// This many acknowledgements show that the cluster works.
 const SOME: usize = 50;
-/// The time for a wrong election: several election timeouts. A correct cluster passes for any value.
+/// How long the leader stays down: several election timeouts, so that an unsafe election could happen. A correct cluster passes for any value.
 const WITHOUT_LEADER: Duration = Duration::from_secs(3);
 
 /// Q01: the last writes are on the leader and on the restored node only. If the restored node voted, the third node could lead without them.

@@ -14,12 +14,12 @@ use crate::load::connect_with;
 
 /// Small log files, so that a node creates new ones often.
 const SETTINGS: &str = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
-/// A proposal that waits takes longer: the nodes keep it for 10 s, and the client for 3 s.
+/// A refusal must come within this time. A proposal that waits instead takes longer: its timeout is 10 s in a node and 3 s in the client.
 const WAITED: Duration = Duration::from_millis(2_500);
 /// The number of power failures. Each one happens at another moment.
 const OUTAGES: usize = 3;
 
-/// A cluster in which these nodes have their data on that disk.
+/// Starts a cluster in which `nodes` have their data folders on `disk`.
 fn cluster_on(disk: &SmallDisk, nodes: std::ops::Range<usize>) -> Cluster {
     let folder = |node| (node, disk.path().join(format!("n{}", node + 1)));
     let data_dirs: BTreeMap<_, _> = nodes.map(folder).collect();

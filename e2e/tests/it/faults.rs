@@ -17,7 +17,7 @@ use crate::load::{Load, connect_patiently};
 pub(crate) const CLIENTS: usize = 8;
 /// This many acknowledgements show that the cluster works.
 pub(crate) const SOME: usize = 200;
-/// The same while a node hangs: each client sometimes waits 3 s for that node.
+/// The number of acknowledgements to wait for while a node hangs. It is small because each client sometimes waits 3 s for that node.
 pub(crate) const FEW: usize = 12;
 
 pub(crate) fn three(network: Network) -> Cluster {
@@ -25,7 +25,7 @@ pub(crate) fn three(network: Network) -> Cluster {
     Cluster::start_with(options).expect("three servers start")
 }
 
-/// A cluster under load, and its leader.
+/// Starts clients on the cluster and waits for some acknowledgements. Returns the load and the leader.
 pub(crate) async fn loaded(cluster: &Cluster) -> (Load, usize) {
     let load = Load::start(cluster, CLIENTS);
     load.progress(SOME).await;
@@ -39,7 +39,7 @@ pub(crate) async fn verify(cluster: &Cluster, load: Load) {
     load.stop().await.verify(cluster).await;
 }
 
-/// The link of the leader fails in one direction, and another node takes over.
+/// Breaks the network of the leader with `cut`, and checks that another node takes over and that no acknowledged write is lost.
 pub(crate) async fn replaced_when(cluster: Cluster, cut: impl Fn(&Cluster, usize)) {
     let (load, old) = loaded(&cluster).await;
     cut(&cluster, old);
@@ -140,22 +140,22 @@ pub(crate) async fn causes_no_delay(
     let Some(heal) = slow(&cluster, leader, follower) else { return };
     let during = load.progress(MANY).await;
     println!("{MANY} acknowledgements took {before:?}, with the slow follower {during:?}");
-    // A slow machine needs the same time also without a fault, and more when other programs begin to use it.
+    // The limit grows with the time that was measured without a fault, so that the test passes on a slow or busy machine.
     let held_up = HELD_UP.max(4 * before);
     assert!(during < held_up, "{MANY} acknowledgements took {during:?}, before that {before:?}");
     heal(&cluster);
     verify(&cluster, load).await;
 }
 
-/// See [`causes_no_delay`].
+/// The number of acknowledgements whose duration [`causes_no_delay`] measures.
 const MANY: usize = 1_000;
-/// See [`causes_no_delay`].
+/// The smallest time limit for `MANY` acknowledgements in [`causes_no_delay`].
 const HELD_UP: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_link_to_one_follower_does_not_hold_up_the_rest_and_it_catches_up() {
     let cluster = three(Network::Mesh);
-    // An acknowledgement takes about 160 bytes of this link.
+    // Each write takes about 160 bytes on the link to the follower, so 2 KiB/s allow about 13 writes per second.
     let slow = |cluster: &Cluster, leader: usize, follower: usize| {
         cluster.mesh().expect("it has one").wire(leader, follower).set(Rule::rate(2 * 1024));
         Some(Box::new(|cluster: &Cluster| cluster.heal().expect("it heals")) as Heal)
@@ -172,7 +172,7 @@ async fn a_flapping_link_to_one_follower_does_not_hold_up_the_rest_and_it_catche
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&stop);
         let flapping = std::thread::spawn(move || {
-            // Long enough for some connections, too short for them to last.
+            // The rule changes every 30 ms: some connections are established, but none lasts.
             let rules = [Rule::Cut, Rule::Open, Rule::Frozen, Rule::Open, Rule::Cut];
             for (rule, wire) in rules.iter().cycle().zip(wires.iter().cycle()) {
                 if seen.load(Ordering::Relaxed) {
@@ -194,7 +194,7 @@ async fn a_flapping_link_to_one_follower_does_not_hold_up_the_rest_and_it_catche
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_disk_of_one_follower_does_not_hold_up_the_rest() {
     let cluster = three(Network::Loopback);
-    // Each client has one proposal at a time.
+    // Each client sends one proposal at a time. If commits waited for this follower, a client would make at most two per second.
     let slow = |cluster: &Cluster, _: usize, follower: usize| {
         let pid = cluster.pid(follower).expect("it runs");
         let delay = DiskFault::SyncDelay(Duration::from_millis(500));

@@ -67,17 +67,17 @@ impl Recorder {
         Process { number: record.processes, recorder: self.clone() }
     }
 
-    /// A copy of the record.
+    /// A copy of all calls and answers so far.
     pub(crate) fn record(&self) -> Record {
         self.lock().clone()
     }
 
-    /// Every instance that was called, in the order of the first calls.
+    /// The ids of all instances that clients have used, in the order of their first use.
     pub(crate) fn instances(&self) -> Vec<String> {
         self.lock().ids.clone()
     }
 
-    /// The last `count` instances that were called.
+    /// The ids of the `count` instances that clients have used most recently.
     pub(crate) fn latest(&self, count: usize) -> Vec<String> {
         let record = self.lock();
         let mut latest: Vec<String> = Vec::new();
@@ -124,7 +124,7 @@ impl Process {
             Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::UnknownInstance => {
                 Answer::Standing(None)
             }
-            // A read changes nothing, so a read without an answer needs no record.
+            // A read changes nothing, so a failed read can be recorded as refused.
             Err(_) => Answer::Refused,
         };
         self.answer(Some(told.clone()));
@@ -151,10 +151,10 @@ impl Record {
         self.history.forge(place, answer);
     }
 
-    /// The result of the check. If the check reaches its limit, that is an error too.
+    /// Checks that the history is linearizable, and returns the effort of the search.
     ///
     /// # Errors
-    /// With all operations on the instance, if no order explains the answers, or the check found none in time.
+    /// If no order explains the answers, or the search reaches `STEPS_MAX`. The text lists all operations on the instance.
     pub(crate) fn judge(&self) -> Result<Effort, String> {
         let (verdict, effort) = judge(&self.history, STEPS_MAX);
         match verdict {
@@ -173,7 +173,7 @@ impl Record {
         }
     }
 
-    /// Fails unless the check accepts the record.
+    /// Panics unless the recorded history is linearizable.
     pub(crate) fn check(&self) {
         let begin = Instant::now();
         match self.judge() {
@@ -232,7 +232,7 @@ pub(crate) fn standing(state: &str, revision: u64) -> Standing {
 
 /// One change of an instance, from its history.
 pub(crate) struct Change {
-    /// The index of its entry.
+    /// The index of the log entry that caused the change.
     pub(crate) index: u64,
     /// The new state.
     pub(crate) standing: Standing,
@@ -242,7 +242,7 @@ pub(crate) struct Change {
     pub(crate) key: Option<String>,
 }
 
-/// All changes of an existing instance, oldest first, from the nodes of this client, and the number of rejected proposals.
+/// Reads the history of an existing instance. Returns its changes, oldest first, and the number of rejected proposals.
 pub(crate) async fn changes(client: &Client, id: &str) -> (Vec<Change>, usize) {
     changes_so_far(client, id).await.expect("it was created")
 }
@@ -279,7 +279,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     Some((changes, rejected))
 }
 
-/// The result of a creation; `None`: unknown.
+/// Converts the result of a creation for the linearizability check; `None` if its effect is unknown.
 pub(crate) fn told_of_creation(answer: &Result<Creation, ClientError>) -> Option<Answer> {
     match answer {
         Ok(Creation::Created(created)) => Some(Answer::Moved(standing(&created.state, created.revision))),
@@ -288,7 +288,7 @@ pub(crate) fn told_of_creation(answer: &Result<Creation, ClientError>) -> Option
     }
 }
 
-/// The result of a proposal; `None`: unknown.
+/// Converts the result of a proposal for the linearizability check; `None` if its effect is unknown.
 pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) -> Option<Answer> {
     match answer {
         Ok(answer) => match &answer.outcome {

@@ -10,7 +10,7 @@ use quorate_transport::Frame;
 use crate::attacker::{Chance, Hostile, processor_ticks, setting, stolen};
 use crate::load::Load;
 
-/// Q07: one message stopped every node, or made elections impossible for ever.
+/// Regression test: one hostile message could stop every node, or make elections impossible for ever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn no_message_of_a_hostile_member_stops_the_servers() {
     let (seconds, seed) = (setting("QUORATE_HOSTILE_SECONDS", 3), setting("QUORATE_HOSTILE_SEED", 1));
@@ -39,13 +39,13 @@ async fn no_message_of_a_hostile_member_stops_the_servers() {
         );
     }
     load.progress(100).await;
-    // Nobody can tell the stolen identity from the real one, so the operator gives it up.
+    // The cluster cannot distinguish the attacker from the node whose identity it stole, so the operator removes that node.
     cluster.remove(2).expect("two of three nodes are a quorum");
     load.progress(100).await;
     load.stop().await.verify(&cluster).await;
 }
 
-/// Q09: handshakes, checksums and decoding ran on the thread of the loop, and a peer that sent much delayed its heartbeats.
+/// Regression test: handshakes, checksums and decoding ran on the thread of the main loop, so heavy peer traffic delayed heartbeats (Q09).
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_loop_of_a_server_does_not_read_what_peers_send() {

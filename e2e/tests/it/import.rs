@@ -1,4 +1,4 @@
-//! The import of a real log of status changes gives the expected numbers, also if processes are killed in between.
+//! The import of a real log of status changes gives the expected numbers, even if processes are killed in between.
 
 use std::process::{Command, Output, Stdio};
 
@@ -32,7 +32,7 @@ fn import(endpoints: &str, rejected: &std::path::Path) -> Value {
     must(&cli(endpoints, &args).expect("quorate runs"))
 }
 
-/// The counts by state without zeros, and the sums of the import.
+/// Compares the totals of the import, its rejected rows and the number of instances in each state with the expected result.
 fn check(endpoints: &str, report: &Value, rejected: &std::path::Path) {
     let expected = expected();
     assert_eq!(report["committed"], expected["committed"], "{report}");

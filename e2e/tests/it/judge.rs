@@ -1,4 +1,4 @@
-//! The linearizability check can fail: the test changes answers of a real run, one at a time, and the check must notice each.
+//! Proves that the linearizability check finds errors: the test changes answers of a real run, one at a time, and the check must notice each.
 
 use quorate_e2e::Cluster;
 use quorate_sim::check::linearizable::history::{Answer, Call, Operation, Phase, Standing};
@@ -6,10 +6,10 @@ use quorate_sim::check::linearizable::history::{Answer, Call, Operation, Phase, 
 use crate::history::Record;
 use crate::load::Load;
 
-/// This many acknowledgements give enough answers to change.
+/// The number of acknowledgements to wait for, so that the history has enough answers to forge.
 const SOME: usize = 400;
 
-/// The state of every instance of `lifecycle` at this revision: the states repeat in a circle.
+/// The state of every instance of `lifecycle` at this revision: the states repeat in a cycle.
 fn standing(revision: u64) -> Standing {
     let phase = match revision % 3 {
         1 => Phase::Init,
@@ -19,8 +19,8 @@ fn standing(revision: u64) -> Standing {
     Standing { phase, revision }
 }
 
-/// The state of an object that was known before an operation was called: the result of the newest move that was answered by
-/// then. No later answer may be older.
+/// The newest state of the instance that a write had returned before `operation` was called. The answer to `operation`
+/// must not show an older state.
 fn known_before(record: &Record, operation: &Operation) -> Option<Standing> {
     let others = record.operations().iter().filter(|other| other.object == operation.object);
     let moves = others.filter_map(|other| {

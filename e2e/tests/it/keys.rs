@@ -25,7 +25,7 @@ async fn create(client: &Client, machine: &str, id: &str) {
     assert!(matches!(created, Creation::Created(_)), "{created:?}");
 }
 
-/// The entry of the answer to a proposal of this event.
+/// Proposes `event`, which must be committed, and returns the index of its log entry.
 async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions) -> u64 {
     let propose = Propose { event: Some(event.to_owned()), ..Propose::default() };
     match client.propose("lifecycle", id, &propose, options).await.expect("a quorum is there").outcome {
@@ -47,7 +47,7 @@ async fn a_repeated_request_is_answered_once_although_all_clocks_leap() {
     for node in 0..3 {
         cluster.clocks().expect("it has them").set(node, 30).expect("it can be set");
     }
-    // The log has the new time after the next change.
+    // Writes to another instance until the timestamps in the log show the jump of the clocks.
     create(&client, "lifecycle", "witness").await;
     let time_ms = async |id| client.instance("lifecycle", id).await.expect("it is there").changed_ms;
     let before_ms = time_ms("job").await;
@@ -59,7 +59,7 @@ async fn a_repeated_request_is_answered_once_although_all_clocks_leap() {
     assert_eq!(propose(&client, "job", "start", &start).await, first, "the first answer is given again");
 }
 
-/// Q04: one client collects rejections of a machine with the largest number of events. Other clients can still use keys.
+/// Q04: a client causes thousands of large rejections, each listing 1,000 allowed events. Other requests with idempotency keys still succeed.
 #[tokio::test(flavor = "multi_thread")]
 async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     let cluster = Cluster::start(3).expect("three servers start");

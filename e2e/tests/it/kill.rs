@@ -10,9 +10,9 @@ use crate::random::setting;
 
 /// The number of clients; each has its own instance.
 const CLIENTS: usize = 16;
-/// The smallest number of kills that shows something.
+/// The minimum number of kills for a meaningful test.
 const KILLS_MIN: usize = 5;
-/// The smallest number of acknowledged proposals that shows something.
+/// The minimum number of acknowledged proposals for a meaningful test.
 const ACKNOWLEDGED_MIN: usize = 100;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,7 +26,7 @@ async fn every_acknowledged_proposal_survives_random_kills_exactly_once_on_every
         let begin = Instant::now();
         // The seed decides the sequence of nodes and pauses, but not the state of the processes at that time.
         let mut random = 0x9E37_79B9_7F4A_7C15_u64;
-        // A slow machine takes longer for the same number.
+        // A slow machine continues beyond the planned duration until it has made `KILLS_MIN` kills.
         while begin.elapsed() < long || kills < KILLS_MIN {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let victim = usize::try_from(random >> 33).expect("31 bits") % 3;

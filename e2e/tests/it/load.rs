@@ -1,8 +1,8 @@
-//! Clients that work during faults, and the check of their answers. Each client moves its own instances
-//! and repeats every proposal with the same key until it gets an answer: afterwards each must be on every node exactly once. In between it
-//! uses instances that all clients share, in every way that the interface allows ([`crate::shared`]). All calls are recorded,
-//! and the check of [`crate::history`] must find an order that explains every answer. Other threads send stale reads
-//! to every node, which have their own rule ([`crate::stale`]).
+//! Clients that work during faults, and the check of their answers. Each client sends events to its own instances and
+//! repeats every proposal with the same key until it gets an answer: afterwards each must be on every node exactly
+//! once. In between it uses instances that all clients share, in every way that the interface allows
+//! ([`crate::shared`]). All calls are recorded, and the check of [`crate::history`] must find an order that explains
+//! every answer. Other threads send stale reads to every node, which have their own rule ([`crate::stale`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -20,7 +20,7 @@ use crate::history::{EVENTS, Process, Record, Recorder, changes, told_of_creatio
 use crate::shared::{Shared, Worker};
 use crate::stale::{self, Glance, Readers};
 
-/// The number of moves before a client takes a new instance: fewer than the history of an instance keeps.
+/// The number of transitions after which a client creates a new instance. It is low enough that the history of an instance keeps all of them.
 const LIFE_LEN: usize = 600;
 /// The time limit of one attempt. Shorter than the default of the client, so that it leaves a hanging node soon.
 const ATTEMPT: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ pub(crate) struct Life {
     keys: Vec<String>,
 }
 
-/// Clients at work.
+/// Running clients that write to and read from a cluster, and record the answers.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     tally: Arc<Tally>,
@@ -43,15 +43,15 @@ pub(crate) struct Load {
 /// Counters of the clients' own proposals and creations.
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// The number of acknowledged ones.
+    /// The number of acknowledged proposals.
     count: AtomicUsize,
     /// The number of calls that a client gave up after all its retries. The load tries them again.
     failed: AtomicUsize,
-    /// The longest of them, in milliseconds, from the first attempt to the answer.
+    /// The longest time of a call from its first attempt to its answer, in milliseconds.
     slowest_ms: AtomicU64,
 }
 
-/// The answers to all clients.
+/// All answers that the clients received, for the checks after the load has stopped.
 pub(crate) struct Told {
     lives: Vec<Life>,
     glances: Vec<Glance>,
@@ -100,7 +100,7 @@ impl Load {
         (self.tally.failed.load(Ordering::Relaxed), Duration::from_millis(slowest_ms))
     }
 
-    /// The record, for calls of the test itself.
+    /// The recorder of the history, so that a test can add its own calls.
     pub(crate) fn recorder(&self) -> &Recorder {
         &self.recorder
     }
@@ -154,7 +154,7 @@ struct OwnClient {
 }
 
 impl OwnClient {
-    /// Moves an instance many times, then the next one. In between it uses the shared instances.
+    /// Creates one instance after the other and proposes `LIFE_LEN` events to each. After each proposal, makes one call on a shared instance.
     async fn run(self, mut worker: Worker, stop: Arc<AtomicBool>) -> Vec<Life> {
         let mut lives = Vec::new();
         while !stop.load(Ordering::Relaxed) {
@@ -188,7 +188,7 @@ impl OwnClient {
         }
     }
 
-    /// Proposes a valid event, with one key until there is an answer, so that a killed node has no effect.
+    /// Proposes a valid event, and retries with the same key until there is an answer. So the event is applied once even if a node is killed.
     async fn propose(&self, id: &str, key: &str, (name, event): (&str, Event)) {
         self.process.call(id, Call::Propose { event, revision: None });
         let propose = Propose { event: Some(name.to_owned()), ..Propose::default() };
@@ -233,13 +233,13 @@ pub(crate) fn connect(endpoints: &str) -> Client {
     connect_with(endpoints, RetryPolicy::default())
 }
 
-/// A client of these endpoints that always gets its answers: the leader may change at any moment, and on a slow machine the
-/// election takes long.
+/// A client of these endpoints with up to 40 attempts for each call: the leader may change at any moment, and on a slow
+/// machine the election takes long.
 pub(crate) fn connect_patiently(endpoints: &str) -> Client {
     connect_with(endpoints, RetryPolicy { attempts_max: 40, ..RetryPolicy::default() })
 }
 
-/// A client of these endpoints with this number of attempts.
+/// A client of these endpoints with the given retry policy.
 pub(crate) fn connect_with(endpoints: &str, retry: RetryPolicy) -> Client {
     let endpoints = Endpoint::parse_list(endpoints).expect("addresses");
     let config = ClientConfig { request_timeout: ATTEMPT, retry, ..ClientConfig::new(endpoints) };

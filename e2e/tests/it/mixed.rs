@@ -31,7 +31,7 @@ enum Fault {
     DiskFull,
 }
 
-/// A fault of its links to the other nodes.
+/// A fault of the network links between one node and the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Link {
     NobodyHearsIt,
@@ -56,14 +56,14 @@ const FAULTS: [Fault; 11] = [
     Fault::DiskFull,
 ];
 
-/// The faults that this network has: namespaces cannot delay packets or break connections.
+/// The faults that can be injected with `network`. Only proxies can delay bytes or reset connections.
 fn kinds(network: Network) -> Vec<Fault> {
     let known =
         |fault: &Fault| network == Network::Mesh || !matches!(fault, Fault::Link(Link::Late | Link::Reset));
     FAULTS.into_iter().filter(known).collect()
 }
 
-/// The end of a fault.
+/// The action that ends a fault.
 enum Undo {
     Start,
     Continue,
@@ -74,7 +74,7 @@ enum Undo {
     Nothing,
 }
 
-/// Causes a fault of the network of proxies.
+/// Injects a fault into the links of `node`, by means of the proxies.
 fn spoil(mesh: &Mesh, node: usize, fault: Link) {
     match fault {
         Link::NobodyHearsIt => mesh.from(node, Rule::Cut),
@@ -86,7 +86,7 @@ fn spoil(mesh: &Mesh, node: usize, fault: Link) {
     }
 }
 
-/// Causes a fault of the network of namespaces.
+/// Injects a fault into the links of `node`, by means of the router between the network namespaces.
 fn lose(net: &Net, node: usize, fault: Link) {
     let lost = match fault {
         Link::NobodyHearsIt => net.lose_from(node),
@@ -119,7 +119,7 @@ fn begin(cluster: &mut Cluster, node: usize, fault: Fault) -> Undo {
             return disk(delay).map_or(Undo::Nothing, Undo::Detach);
         }
         Fault::SyncError => return disk(DiskFault::SyncError).map_or(Undo::Nothing, Undo::Replace),
-        // It pauses, and continues by itself.
+        // A node with a full disk pauses its writes and resumes them by itself, so it needs no restart.
         Fault::DiskFull => return disk(DiskFault::Full).map_or(Undo::Nothing, Undo::Detach),
     }
     Undo::Heal
@@ -152,7 +152,7 @@ fn mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing() {
     alone("mixed::mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing", || mixed(Network::Net));
 }
 
-/// Every kind of fault at least once, in rounds.
+/// Injects faults round by round, each kind at least once, and then checks all acknowledged proposals.
 async fn mixed(network: Network) {
     let kinds = kinds(network);
     let (seed, long) = (setting("E2E_SEED").unwrap_or(1), setting("E2E_LONG").unwrap_or(0));
@@ -164,7 +164,7 @@ async fn mixed(network: Network) {
     load.progress(SOME).await;
     let (mut random, clock, mut round) = (Random(seed), Instant::now(), 0);
     while round < kinds.len() || clock.elapsed() < Duration::from_secs(60 * long) {
-        // Each kind comes in turn. The random generator chooses the node, in two of three rounds the leader,
+        // Each kind of fault comes in turn. The random generator chooses the node, in two of three rounds the leader,
         // and the fault of a second node.
         let leader = cluster.wait_leader(0, |_| true).expect("a node leads");
         let drawn = [leader, random.below(3)][random.below(2)];

@@ -31,10 +31,10 @@ pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F
     }
 }
 
-/// The time limit, long enough for the test with a large state.
+/// The time limit of a test inside namespaces, long enough for the test with a large state.
 const RUN_MAX: Duration = Duration::from_secs(20 * 60);
 
-/// Sends the request for an instance over an open connection.
+/// Sends an HTTP request that creates the instance `id` over an open connection.
 fn wish(stream: &mut TcpStream, id: &str) {
     let body = format!("{{\"id\":\"{id}\"}}");
     let head = format!(
@@ -42,11 +42,11 @@ fn wish(stream: &mut TcpStream, id: &str) {
         stream.peer_addr().expect("it is connected"),
         body.len()
     );
-    // In one packet: the system delays a second small packet until the first is acknowledged.
+    // Head and body go in one write: Nagle's algorithm would delay a second small packet until the first is acknowledged.
     stream.write_all((head + &body).as_bytes()).expect("it is sent");
 }
 
-/// The first line of an answer.
+/// Reads the status line of an HTTP response.
 fn answered(stream: &mut TcpStream) -> String {
     stream.set_read_timeout(Some(BOUND)).expect("a time");
     let mut answer = Vec::new();
@@ -70,7 +70,7 @@ fn exists(cluster: &Cluster, node: usize, id: &str) -> bool {
     http_get(cluster.api(node), &path).expect("this node answers").starts_with("HTTP/1.1 200")
 }
 
-/// The assumptions of the tests below: losses have one direction, the sender is not told, and TCP sends again when the network works.
+/// Checks the test network itself: packets are lost in one direction only, the sender gets no error, and TCP retransmits after the fault.
 #[test]
 fn what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again() {
     alone("net::what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again", || async {
@@ -92,7 +92,7 @@ fn what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again() {
         cluster.heal().expect("it heals");
         assert!(answered(&mut first).contains("201"), "it is sent again");
 
-        // Not earlier: a node closes a connection that is silent for a while.
+        // The second connection is opened only now, because a node closes idle connections.
         let mut second = connect(BOUND).expect("it listens");
         net.lose(Party::Test, Party::Node(0)).expect("a rule");
         wish(&mut second, "unsaid");
@@ -137,7 +137,7 @@ fn a_leader_that_no_packet_reaches_is_replaced_and_nothing_acknowledged_is_lost(
 }
 
 /// All answers of the leader to clients are lost, but the nodes reach each other: each proposal is applied, and no
-/// client is told. The clients use the other nodes, and their repetitions are not applied again.
+/// client gets the answer. The clients use the other nodes, and their retries are not applied again.
 #[test]
 fn clients_that_hear_no_answer_of_the_leader_go_on_elsewhere_and_nothing_is_repeated() {
     alone(
@@ -155,7 +155,7 @@ fn clients_that_hear_no_answer_of_the_leader_go_on_elsewhere_and_nothing_is_repe
     );
 }
 
-/// Longer than the system tries to keep a connection: the nodes give it up, and connect again when the network works.
+/// Packets between the leader and a follower are lost until their TCP connections time out. The nodes reconnect when the network works again.
 #[test]
 fn a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connections_are_made_anew() {
     alone(
@@ -175,7 +175,7 @@ fn a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connecti
     );
 }
 
-/// A process that is killed behind a dead network cannot close its connections: its peers still use them.
+/// A node that is killed while its packets are dropped cannot close its connections, so its peers still use them.
 #[test]
 fn a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back() {
     alone("net::a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back", || async {
@@ -195,7 +195,7 @@ fn a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back()
     });
 }
 
-/// The link carries 256 kilobits per second and loses the rest: TCP notices that by the losses.
+/// The link to one follower carries 256 kilobits per second and drops the packets above that rate.
 #[test]
 fn a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up() {
     alone("net::a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up", || async {
@@ -203,7 +203,7 @@ fn a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up()
             cluster.net().expect("it has one").narrow(follower, 256).expect("a queue");
             Some(Box::new(move |cluster: &Cluster| {
                 let (begin, net) = (Instant::now(), cluster.net().expect("it has one"));
-                // The load continues. On a slow machine it may be too small for a link of this width.
+                // On a slow machine the load may not fill the link. So the rate is halved until packets are dropped.
                 let mut kilobits = 256;
                 let dropped = loop {
                     std::thread::sleep(Duration::from_millis(200));

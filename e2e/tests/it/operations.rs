@@ -9,7 +9,7 @@ use quorate_e2e::{BOUND, Cluster, Options, http_get};
 use crate::faults::{CLIENTS, SOME, loaded, three, verify};
 use crate::random::setting;
 
-/// Small log files and early snapshots, so that the log is cut soon.
+/// Small log files and early snapshots, so that the log is compacted soon.
 const SMALL: &str = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\nsnapshot_log_bytes_min = \"256KiB\"\n";
 
 /// All nodes are restarted one after the other with SIGTERM, under load, as for an upgrade. `E2E_LONG=N` repeats that N times. No request fails
@@ -45,13 +45,13 @@ async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_t
     let cluster = three(quorate_e2e::Network::Loopback);
     let (load, leader) = loaded(&cluster).await;
     let before = load.progress(SOME).await;
-    // A leader keeps the leadership if all disks are equally slow. So on a slow machine the fault must be larger.
+    // A leader keeps the leadership if all disks are equally slow. So on a slow machine the injected delay must be longer.
     let own = (0..3).map(|node| sync_time(&cluster, node)).max().unwrap_or_default();
     let latency = before * u32::try_from(CLIENTS).expect("a few") / u32::try_from(SOME).expect("some");
     let delay = Duration::from_millis(50).max(4 * own).max(latency);
     let slow = DiskFault::SyncDelay(delay);
     let Some(tracer) = permitted(Tracer::attach(cluster.pid(leader).expect("it runs"), slow)) else { return };
-    // On a machine on which proposals take seconds without any fault, this takes longer too.
+    // The time limit for the change of leader grows on a machine that is slow even without a fault.
     let bound = Duration::from_secs(10).max(200 * delay).max(5 * before);
     let syncs = || metric(&cluster, leader, "quorate_fsync_seconds_count");
     let (begin, synced) = (Instant::now(), syncs());
@@ -71,21 +71,21 @@ async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_t
     verify(&cluster, load).await;
 }
 
-/// A fourth process joins a cluster that has cut its log, gets the snapshot over the bulk connection, and becomes a voter. Then an old node is
-/// removed: `cluster status`, `/readyz` and its log say so, and it does not disturb the others.
+/// A fourth process joins a cluster that has compacted its log, gets the snapshot over the bulk connection, and becomes a voter. Then
+/// an old node is removed: `cluster status`, `/readyz` and its log say so, and it does not disturb the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_behind_a_cut_log_and_one_that_is_removed_says_so() {
     let options = Options { settings: SMALL, ..Options::default() };
     let mut cluster = Cluster::start_with(options).expect("three servers start");
     let (load, leader) = loaded(&cluster).await;
     let begin = Instant::now();
-    // All of them, because any of them may lead when the fourth node joins.
+    // Waits until all three nodes have compacted their logs, because any of them may lead when the fourth node joins.
     while (0..3).any(|node| metric(&cluster, node, "quorate_log_base_index") == 0) {
         assert!(begin.elapsed() < BOUND, "the logs are never cut");
         load.progress(SOME).await;
     }
     let fourth = cluster.join((leader + 1) % 3).expect("a fourth process joins");
-    // More than one, if the log is cut again in the meantime.
+    // The new node may install more than one snapshot, if the leader compacts its log again in the meantime.
     let installed = metric(&cluster, fourth, "quorate_snapshots_installed_total");
     assert!(installed >= 1, "what was cut comes as a snapshot");
     wait_status(&cluster, fourth, "4 leader|4 follower").await;
@@ -142,7 +142,7 @@ fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
     told(cluster, node, name).and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
-/// Waits until this node's `cluster status` shows one of these rows: the id and the role, without the mark of a learner.
+/// Waits until `cluster status` on `node` shows a voter that matches `wanted`: alternatives of the form "ID ROLE", separated by `|`.
 async fn wait_status(cluster: &Cluster, node: usize, wanted: &str) {
     let begin = Instant::now();
     loop {

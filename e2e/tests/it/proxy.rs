@@ -1,4 +1,4 @@
-//! Tests of the wires between the nodes: each rule must have its effect.
+//! Tests of the fault-injecting proxies between the nodes: each `Rule` must have its effect.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -11,7 +11,7 @@ use quorate_e2e::proxy::{Mesh, Rule};
 fn connected() -> (Mesh, TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
-    // No node connects to node 0.
+    // Node 0 gets a dummy address, because no node connects to it.
     let mesh = Mesh::start(&["127.0.0.1:1".to_owned(), address]).expect("proxies");
     let dialer = TcpStream::connect(mesh.address(0, 1).expect("a proxy")).expect("it listens");
     let (listener, _) = listener.accept().expect("the proxy passes it on");
@@ -26,7 +26,7 @@ fn read(stream: &mut TcpStream, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Nothing can be read now.
+/// Whether the stream has no bytes to read at the moment.
 fn silent(stream: &mut TcpStream) -> bool {
     stream.set_nonblocking(true).expect("it can be asked");
     let answer = stream.read(&mut [0]);

@@ -27,7 +27,7 @@ async fn take(client: &Client, wait: Duration) -> Option<Taken> {
     }
 }
 
-/// Whether this worker still had the job.
+/// Proposes `finish` for a taken job. Returns false if the worker no longer held the job.
 async fn finish(client: &Client, taken: &Taken) -> bool {
     let expect = Some(Expect { revision: Some(taken.committed.revision), state: None });
     let finish = Propose { event: Some("finish".to_owned()), expect, ..Propose::default() };
@@ -48,7 +48,7 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
             // The leases of a dead worker end after two seconds.
             while let Some(taken) = take(&client, Duration::from_secs(6)).await {
                 if worker == 0 && finished == 3 {
-                    // It dies with a job in its hands.
+                    // Simulates a worker that dies after it has taken a job.
                     return finished;
                 }
                 finished += usize::from(finish(&client, &taken).await);

@@ -1,7 +1,7 @@
 //! Calls on instances that all clients share: valid and invalid proposals, with and without an expected revision,
 //! creations of instances that may exist already, and all kinds of linearizable reads.
 //!
-//! Some requests have a key and some a place in a session; the client repeats these after a lost answer. Requests without
+//! Some requests have a key and some a sequence number in a session; the client repeats these after a lost answer. Requests without
 //! either are not repeated. After some attempts without an answer the client gives up, and the result stays unknown.
 
 use std::sync::Arc;
@@ -25,20 +25,20 @@ const CALLS_LEN: u64 = 400;
 /// The number of attempts before a client gives up.
 const ATTEMPTS: usize = 2;
 
-/// The number of calls for each shared place.
+/// The number of calls so far for each slot. A slot holds one shared instance at a time.
 #[derive(Default)]
 pub(crate) struct Shared {
     calls: [AtomicU64; SLOTS],
 }
 
 impl Shared {
-    /// The instance at this place.
+    /// Counts a call and returns the id of the current instance in `slot`. The id changes after every `CALLS_LEN` calls.
     fn id(&self, slot: usize) -> String {
         format!("all-{slot}-{}", self.calls[slot].fetch_add(1, Ordering::Relaxed) / CALLS_LEN)
     }
 }
 
-/// The request id for repetitions.
+/// The kind of request id by which the cluster recognises a retry.
 #[derive(Copy, Clone)]
 enum Known {
     Key,
@@ -46,7 +46,7 @@ enum Known {
     No,
 }
 
-/// The kind of call.
+/// A write on a shared instance: a creation or a proposal.
 enum Wish {
     Create(CreateInstance),
     Propose(Propose),
@@ -88,14 +88,14 @@ impl Wish {
 pub(crate) struct Worker {
     number: usize,
     patient: Client,
-    /// Asks each endpoint at most once.
+    /// A client that asks each endpoint at most once.
     hasty: Client,
     process: Process,
-    /// One for each place: a list reads them all at once.
+    /// One logical process for each shared instance, because a list request is recorded as concurrent reads of all of them.
     listed: Vec<Process>,
     shared: Arc<Shared>,
     random: Random,
-    /// The last revision that was seen of a shared instance, for expectations that may be fulfilled.
+    /// The last revision that this client saw of a shared instance. Proposals use it as their expected revision, so that some of them match.
     seen: u64,
     requests: u64,
     session: u128,
@@ -138,7 +138,7 @@ impl Worker {
         }
     }
 
-    /// A random kind of request id, or none.
+    /// Write options with a random kind of request id: a key, a session, or none.
     async fn options(&mut self) -> (Known, WriteOptions) {
         let known = [Known::Key, Known::Session, Known::No][self.random.below(3)];
         self.requests += 1;
@@ -147,7 +147,7 @@ impl Worker {
                 if !self.session_is_open {
                     self.session_is_open = self.patient.open_session(self.session).await.is_ok();
                 }
-                // All earlier requests are answered or given up.
+                // All earlier requests of the session are answered or abandoned, so this request acknowledges them.
                 let (session, sequence) = (self.session, self.requests);
                 let request = SessionRequest { session, sequence, acknowledged: sequence - 1 };
                 let options =
@@ -181,7 +181,7 @@ impl Worker {
         self.process.answer(told);
     }
 
-    /// The last change in the history of an instance gives its state.
+    /// Reads the history of an instance, and records the state after its last change as the result of a read.
     async fn read_history(&mut self, client: &Client, id: &str) {
         self.process.call(id, Call::Read);
         let page = client.history("lifecycle", id, None, Some(1_000)).await;
@@ -209,7 +209,7 @@ impl Worker {
             let told = page.as_ref().ok().and_then(|page| {
                 let found = page.instances.iter().find(|instance| instance.id == *id);
                 let found = found.map(|instance| standing(&instance.state, instance.revision));
-                // Instances that are on no further page do not exist.
+                // If the instance is not on this page, that proves its absence only if no further page follows.
                 (found.is_some() || page.cursor.is_none()).then_some(Answer::Standing(found))
             });
             process.answer(Some(told.unwrap_or(Answer::Refused)));

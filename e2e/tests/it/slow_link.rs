@@ -21,11 +21,11 @@ use crate::random::setting;
 
 const SETTINGS: &str =
     "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"1MiB\"\nsnapshot_log_bytes_min = \"2MiB\"\n";
-/// The size of each object, in bytes.
+/// The size of the payload that each instance holds, in bytes.
 const OBJECT_BYTES: usize = 48 << 10;
-/// The limit of the feed, in bytes.
+/// The size limit of the server's change feed, in bytes.
 const FEED_BYTES_MAX: u64 = 64 << 20;
-/// The number of clients that create the objects.
+/// The number of clients that create the instances.
 const MAKERS: usize = 8;
 /// The size of the state if `E2E_STATE_MB` is not set.
 const SHORT_MIB: u64 = 8;
@@ -70,13 +70,13 @@ async fn joins_behind_a_narrow_link(bytes: u64, kilobits: u32) {
             cluster.kill(giver).expect("it ran");
             let other = (giver + 1) % 3;
             cluster.wait_leader(other, |leader| leader != giver).expect("another one leads");
-            // Not awaited: on a slow machine the transfer would be complete by then.
+            // Does not wait until the node is ready: on a slow machine the snapshot transfer would be complete by then.
             cluster.run(giver).expect("it starts again");
             at_kill = Some(received);
         }
         if at_transfer.is_none() && received > bytes / 2 {
             let leader = cluster.leader().expect("a node leads");
-            // The killed node may lack many entries yet.
+            // The leadership does not go to the restarted node, because it may still lack many entries.
             let others = [1, 2].map(|step| (leader + step) % 3);
             let to = others.into_iter().find(|node| *node != giver).expect("there are two") + 1;
             let output = cluster.cli(&["cluster", "transfer", &to.to_string()]).expect("it runs");
@@ -106,7 +106,7 @@ async fn joins_behind_a_narrow_link(bytes: u64, kilobits: u32) {
     println!("the longest that apply stood for a snapshot: {} us", stood_us(&cluster));
     assert!(at_kill.is_some() && at_transfer.is_some(), "the leader changed twice on the way");
     let installed = metric(&cluster, far, "quorate_snapshots_installed_total");
-    // On a slow machine the log may go on so far meanwhile that the node needs a second one.
+    // On a slow machine the log may grow so much during the transfer that the node needs a second snapshot.
     assert!(installed <= 2, "{installed} snapshots were installed");
     assert!(got < installed * snapshot_bytes_max(bytes), "too much: {got} bytes for {installed}");
     assert!(got + got / 50 > bytes, "the whole state came as a snapshot: {got} of {bytes}");
@@ -116,12 +116,12 @@ async fn joins_behind_a_narrow_link(bytes: u64, kilobits: u32) {
     assert!(most < 4 * bytes + (400 << 20), "memory is bounded: {most}");
 }
 
-/// The largest snapshot of a state with so many bytes. The feed has the data of the newest changes once more.
+/// The largest expected snapshot for `bytes` of payloads. The change feed in the snapshot holds a second copy of the newest payloads.
 fn snapshot_bytes_max(bytes: u64) -> u64 {
     (bytes + bytes.min(FEED_BYTES_MAX)) * 11 / 10
 }
 
-/// Creates objects with a large history.
+/// Creates `count` instances, each with a large payload in its history.
 async fn make_state(cluster: &Cluster, count: usize) {
     let next = Arc::new(AtomicUsize::new(0));
     let makers = (0..MAKERS).map(|_| {
@@ -146,7 +146,7 @@ async fn make_state(cluster: &Cluster, count: usize) {
     }
 }
 
-/// Lets only the log grow, until the newest snapshot of this node covers all objects. Few entries follow it.
+/// Fills the log with rejected proposals, until the newest snapshot of `node` covers all instances.
 async fn snapshot_holds_it_all(cluster: &Cluster, node: usize) {
     let made = metric(cluster, node, "quorate_commit_index");
     let begun = || cluster.said(node).expect("it runs").matches("stood_us=").count() as u64;
@@ -198,7 +198,7 @@ impl Pulse {
                 number += 1;
                 let create =
                     CreateInstance { id: Some(format!("{name}-{number}")), ..CreateInstance::default() };
-                // With a key, because otherwise the result is unknown when the asked node is killed.
+                // The request has a key, so that the client can retry it if its node is killed.
                 let (begin, options) = (Instant::now(), with_key(format!("{name}-{number}")));
                 let answer = client.create("lifecycle", &create, &options).await;
                 beat.took.push(begin.elapsed());

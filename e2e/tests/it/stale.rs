@@ -15,7 +15,7 @@ use quorate_sim::check::linearizable::history::Standing;
 
 use crate::history::{Recorder, changes, standing};
 
-/// The number of instances that are read in turn: the last ones that were called.
+/// How many of the most recently used instances each reader reads in turn.
 const BUSY: usize = 4;
 /// The pause between two reads of one node. It only decides the number of reads.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Glance {
     endpoint: String,
     id: String,
-    /// The index of the last entry of the state.
+    /// The applied index of the node at the time of the read.
     applied: u64,
     saw: Standing,
 }
@@ -84,7 +84,7 @@ fn glance(address: &str, id: String) -> Option<Glance> {
     })
 }
 
-/// Compares every result with the log, as reported by a node that has all of it.
+/// Compares each stale read with the complete history of its instance, which `client` reads.
 pub(crate) async fn check(client: &Client, glances: &[Glance]) {
     let mut known: BTreeMap<&str, Vec<(u64, Standing)>> = BTreeMap::new();
     for glance in glances {
@@ -98,7 +98,7 @@ pub(crate) async fn check(client: &Client, glances: &[Glance]) {
     println!("{} stale reads showed what the log says up to their entry", glances.len());
 }
 
-/// The state of an instance with these changes after this entry.
+/// The state of an instance at the log index `applied`, computed from its `changes`.
 fn due(changes: &[(u64, Standing)], applied: u64) -> Option<Standing> {
     changes.iter().rev().find(|(index, _)| *index <= applied).map(|(_, there)| *there)
 }

@@ -1,5 +1,5 @@
-//! A rolling upgrade under load, from the program of the commit that `.ci/baseline` names. The gate builds that program and names it in
-//! `E2E_BASELINE`.
+//! A rolling upgrade under load, from the program of the commit that `.ci/baseline` names. The CI script builds that
+//! program and names it in `E2E_BASELINE`.
 
 use std::path::PathBuf;
 
@@ -32,7 +32,7 @@ async fn a_rolling_upgrade_loses_nothing_and_repeats_nothing() {
         cluster.wait_ready(node).expect("it gets ready again");
     }
     load.progress(SOME).await;
-    // Q05: the new version has raised the feature level. The old one says so when it starts on this data, and changes nothing.
+    // Q05: the new version has raised the feature level. The old version refuses to start on this data, and changes nothing.
     let has_risen = |node| {
         let metrics = http_get(cluster.api(node), "/metrics").unwrap_or_default();
         metrics.lines().any(|line| line == "quorate_feature_level 4")

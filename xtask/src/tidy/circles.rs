@@ -1,4 +1,4 @@
-//! At most three files of a crate import each other in a circle, so that a reader can go through the crate from the bottom to the top.
+//! Checks that an import cycle within a crate has at most three files, so that the crate can be read from the bottom up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The items of the own crate that a file imports, as in `check/calm/Calm`. Imports of tests are indented and do not count.
+/// The paths of a file's `use crate::` imports, as in `check/calm/Calm`. Indented imports, such as those of test modules, do not count.
 fn imported(rust: &RustText) -> Vec<String> {
     let mut items = Vec::new();
     for rest in rust.code.split("\nuse crate::").skip(1) {
@@ -50,5 +50,5 @@ fn reached<'a>(imports: &BTreeMap<&str, Vec<&'a str>>, from: &'a str) -> BTreeSe
     found
 }
 
-/// The most files in a circle.
+/// The maximum number of files in an import cycle.
 const CIRCLE_LEN_MAX: usize = 3;

@@ -1,5 +1,5 @@
-//! Documents that name code must follow it: files and functions exist, format documents have the hash of the code that
-//! they describe, decision records have a number and a status.
+//! Checks that documents match the code: the files and functions that they name exist, format documents have the hash of the
+//! code that they describe, decision records have a number and a status.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,8 @@ use crate::tidy::{Finding, TextFile, Tree};
 /// The documents whose names of files and functions are checked.
 const MAPS: &[&str] =
     &["ARCHITECTURE.md", "AGENTS.md", "docs/life-of-a-proposal.md", "SECURITY.md", "docs/security-audit.md"];
-/// The document that lists each function on the way of a proposal, and how many there may be. Lower the number with each function that goes.
+/// The document that lists each function that a proposal passes through, and the maximum number of these functions. Lower
+/// the number whenever a function is removed.
 const WAY: (&str, usize) = ("docs/life-of-a-proposal.md", 55);
 /// The documents that describe a byte format.
 const FORMATS: &[&str] = &["docs/log-format.md", "docs/wire-format.md"];
@@ -36,7 +37,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
 /// Checks that each `path.rs` and `path.rs::function` in backticks exists.
 fn check_names(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     for (number, line) in file.text.lines().enumerate() {
-        // Every second piece between backticks is code.
+        // After a split at backticks, every second piece is inline code.
         for name in line.split('`').skip(1).step_by(2) {
             let (path, function) = name.split_once("::").unwrap_or((name, ""));
             if !path.ends_with(".rs") || path.contains([' ', '*', '{']) {
@@ -56,8 +57,8 @@ fn check_names(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Checks the lines of the form "- `caller.rs::f` calls `callee.rs::g`, ...": `f` must call `g` itself. So a function that is inserted
-/// between the two shows here too.
+/// Checks the lines of the form "- `caller.rs::f` calls `callee.rs::g`, ...": `f` must call `g` directly. So a function that
+/// is inserted between the two must be added to the document.
 fn check_way(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     let mut way: BTreeSet<&str> = BTreeSet::new();
     for (number, line) in file.text.lines().enumerate().filter(|(_, line)| line.starts_with("- `")) {
@@ -121,7 +122,7 @@ fn check_ties(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The line that ties a document to the present state of a source file. Comments, layout and tests do not count.
+/// The `<!-- describes: ... -->` line with the current hash of the source file `path`. Comments, layout and tests do not affect the hash.
 fn tie_line(tree: &Tree, path: &str) -> Option<String> {
     let essence = tree.get(path)?.rust.as_ref()?.essence();
     let digest = Sha256::digest(essence.as_bytes());
@@ -129,7 +130,7 @@ fn tie_line(tree: &Tree, path: &str) -> Option<String> {
     Some(format!("{TIE}{path} sha256:{hex} -->"))
 }
 
-/// Prints the present ties of all documents; with `update` it writes them into the documents. Always returns true.
+/// Prints the current hash of each source file that a document describes; `update` writes it into the document. Always returns true.
 ///
 /// # Errors
 /// If a file cannot be read or written.

@@ -23,7 +23,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// Crates that may use only these packages from outside.
+/// Crates with restricted dependencies, each with the only third-party packages that it may use.
 const OUTSIDE: &[(&str, &[&str])] = &[("core", &["bytes"]), ("replica", &["bytes", "thiserror"])];
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -65,7 +65,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The packages in this manifest, without those of tests.
+/// The dependencies and build dependencies in a manifest, without the dev-dependencies.
 fn packages(manifest: &toml::Table) -> Vec<String> {
     let mut names = Vec::new();
     let targets = manifest.get("target").and_then(toml::Value::as_table);

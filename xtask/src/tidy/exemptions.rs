@@ -1,15 +1,15 @@
-//! Files that may break a rule, each with its reason. An exemption without a use is a finding too.
+//! Files that may break a rule, each with its reason. Tidy also reports an unused exemption.
 
 use crate::tidy::Finding;
 
 /// Lets one file break one rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exemption {
-    /// The rule.
+    /// The short name of the rule that the file may break.
     pub rule: &'static str,
-    /// The file.
+    /// The path of the exempt file, relative to the root of the workspace.
     pub path: &'static str,
-    /// The reason.
+    /// Why the file may break the rule.
     pub reason: &'static str,
 }
 
@@ -32,7 +32,7 @@ pub const EXEMPTIONS: &[Exemption] = &[
     },
 ];
 
-/// The findings without an exemption, and one for each exemption without a use.
+/// Removes the findings that an exemption covers, and adds a finding for each unused exemption.
 pub(crate) fn apply(findings: &[Finding], exemptions: &[Exemption]) -> Vec<Finding> {
     let covers = |exemption: &Exemption, finding: &Finding| {
         exemption.rule == finding.rule && exemption.path == finding.path

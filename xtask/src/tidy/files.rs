@@ -4,10 +4,10 @@ use crate::tidy::{Finding, Tree};
 
 /// The largest number of lines of code in a file, without comments and without tests in the same file.
 const CODE_LINES_MAX: usize = 600;
-/// The largest size of a file.
+/// The maximum size of a file in the repository, in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
-/// Text that is true only on one machine or in one session.
+/// Forbidden path fragments that are valid only on one developer's machine, each with its message.
 const FOREIGN: &[(&str, &str)] = &[
     (concat!("/", "home/"), "a path of one machine: use a relative path or a placeholder"),
     (concat!("/", "root/"), "a path of one machine: use a relative path or a placeholder"),
@@ -57,7 +57,7 @@ fn check_foreign(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Packages come from crates.io. The way to it is part of the configuration of a machine, not of this repository.
+/// Checks that all packages come from crates.io, and that the repository has no machine-specific registry or proxy settings.
 fn check_registries(tree: &Tree, findings: &mut Vec<Finding>) {
     const CRATES_IO: &str = "source = \"registry+https://github.com/rust-lang/crates.io-index\"";
     for file in &tree.files {

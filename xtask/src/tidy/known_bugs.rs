@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::tidy::{Finding, TextFile, Tree};
 
-/// The list.
+/// The document that lists the known bugs.
 const LIST: &str = "docs/known-bugs.md";
-/// The heading above the ids that need no test.
+/// The heading in docs/known-bugs.md below which the bugs need no test.
 const UNTESTED: &str = "## Without a test";
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -32,7 +32,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The ids of the list, each with its line number, and whether a test must name it.
+/// The bug ids in docs/known-bugs.md, each with its line number and whether a test must name it.
 fn listed(file: &TextFile) -> BTreeMap<&str, (usize, bool)> {
     let mut is_tested = true;
     let mut listed = BTreeMap::new();
@@ -44,13 +44,13 @@ fn listed(file: &TextFile) -> BTreeMap<&str, (usize, bool)> {
     listed
 }
 
-/// Whether the file can name ids: tests, golden scripts, and code with its own tests.
+/// Whether the file is searched for bug ids: Rust files and golden scripts in `crates/` and `e2e/`.
 fn tells_of_tests(path: &str) -> bool {
     (path.starts_with("crates/") || path.starts_with("e2e/"))
         && (path.ends_with(".rs") || path.ends_with(".txt"))
 }
 
-/// The line, if it is a comment of Rust or of a golden script.
+/// Returns `line` if it is a comment in Rust or in a golden script, and otherwise an empty string.
 fn comment(line: &str) -> &str {
     let line = line.trim_start();
     if line.starts_with("//") || line.starts_with("# ") { line } else { "" }
@@ -60,7 +60,7 @@ fn ids(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| is_id(word))
 }
 
-/// `Q` or `R` with two digits, `T` with one or two.
+/// Whether `word` is the id of a known bug: `Q` or `R` with two digits, or `T` with one or two.
 fn is_id(word: &str) -> bool {
     let digits = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
     match word.split_at_checked(1) {

@@ -1,5 +1,5 @@
-//! Tidy: the rules of docs/style.md that neither the compiler nor clippy checks. Each message says how to solve the problem. A file that has
-//! to break a rule has an exemption with a reason; an exemption without a use is a finding too.
+//! Tidy: the rules of docs/style.md that neither the compiler nor clippy checks. Each message says how to solve the problem.
+//! A file that has to break a rule has an exemption with a reason; an unused exemption is reported too.
 
 mod circles;
 pub mod docs;
@@ -26,7 +26,7 @@ pub use tree::{TextFile, Tree};
 /// One broken rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
-    /// The file, from the root of the workspace, with `/`.
+    /// The path of the file, relative to the root of the workspace, with `/` as the separator.
     pub path: String,
     /// The line, from 1; 0 for the file as a whole.
     pub line: usize,

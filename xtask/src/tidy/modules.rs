@@ -1,5 +1,5 @@
-//! Every Rust file is declared by a `mod` in the file above it, or is the root of a crate. The compiler ignores other
-//! files, so their errors would stay unnoticed.
+//! Every Rust file is declared by a `mod` in its parent module, or is the root of a crate. The compiler ignores other files,
+//! so their errors would stay unnoticed.
 
 use crate::tidy::{Finding, TextFile, Tree};
 

@@ -29,7 +29,7 @@ const AVOIDED: &[(&str, &str)] = &[
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     for (file, rust) in tree.rust().filter(|(file, _)| CRATES.contains(&file.crate_name())) {
         for word in rust.words() {
-            // A name after a dot or a path is declared elsewhere: in another line of the workspace, or in std.
+            // Skip a name after `.` or `::`. It is checked at its declaration, or it belongs to a library such as std.
             let before = rust.code[..word.at].trim_end();
             if before.ends_with('.') || before.ends_with("::") {
                 continue;

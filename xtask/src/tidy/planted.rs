@@ -1,17 +1,17 @@
-//! Planted bugs never ship: each stands at one place, the simulator's command `planted` tries each, and only the simulator
-//! has a feature that enables them, which is off by default.
+//! Checks the planted bugs: deliberate bugs that prove that the simulator finds them. Each is at exactly one place in the code, and the simulator's
+//! command `planted` tries each. Only the simulator has the feature that enables them, and it is off by default.
 
 use crate::tidy::{Finding, TextFile, Tree};
 
-/// The list of bugs.
+/// The source file that lists the deliberately planted bugs.
 const LIST: &str = "crates/core/src/planted.rs";
-/// The command that tries them.
+/// The source file of the simulator command that tries each planted bug.
 const VERB: &str = "crates/sim/src/planted.rs";
-/// The page that says what catches each.
+/// The document that names the check or test that catches each planted bug.
 const PAGE: &str = "docs/testing.md";
-/// The only line of a manifest that may enable the feature.
+/// The only line of a manifest that may enable the cargo feature `planted`.
 const FORWARD: &str = "planted = [\"quorate-core/planted\"]";
-/// The only line of a manifest that may declare the feature.
+/// The only line of a manifest that may declare the cargo feature `planted`.
 const DECLARATION: &str = "planted = []";
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -50,7 +50,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The bugs in the list, each with its line number.
+/// The variants of the enum `Bug` in the file `list`, each with its line number.
 fn bugs(list: &TextFile) -> impl Iterator<Item = (usize, &str)> {
     let lines = list.text.lines().enumerate().skip_while(|(_, line)| !line.starts_with("pub enum Bug"));
     let body = lines.skip(1).take_while(|(_, line)| *line != "}");

@@ -7,16 +7,16 @@ const PURE: &[&str] = &["core", "replica", "log", "machine", "sim"];
 /// The crates that may use `async`; tests may use it everywhere.
 const ASYNC: &[&str] =
     &["quorate", "tls", "transport", "server", "client", "cli", "bench", "e2e", "examples"];
-/// The traits at the boundaries of crates.
+/// The only traits that may be public.
 const TRAITS: &[&str] = &["StateMachine", "Codec", "Disk"];
 
 /// A phrase that code may not contain.
 struct Ban {
     rule: &'static str,
     phrase: &'static str,
-    /// The crates in which it is banned; empty for all crates.
+    /// The crates in which the phrase is banned; empty for all crates.
     crates: &'static [&'static str],
-    /// Whether it is banned in tests too.
+    /// Whether the phrase is banned in tests too.
     in_tests: bool,
     message: &'static str,
 }
@@ -143,7 +143,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
         check_async(file, rust, findings);
         check_traits(file, rust, findings);
         check_exports(file, rust, findings);
-        // The explorer simulates the disk, as tests do.
+        // Tests and the simulator's state explorer simulate the disk, so they may call `Durable::attest`.
         let plays_the_disk = file.is_test() || file.path.ends_with("sim/src/explore/local.rs");
         if file.crate_name() != "log" && !plays_the_disk {
             let message = "only the log may create this proof: wait for the report of its write";
@@ -167,7 +167,7 @@ fn check_bans(file: &TextFile, rust: &RustText, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Finds marks for later work in comments.
+/// Reports the usual upper-case markers of unfinished work, such as to-do notes.
 fn check_unfinished_words(file: &TextFile, findings: &mut Vec<Finding>) {
     const MARKS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
     for (number, line) in file.text.lines().enumerate() {
@@ -209,7 +209,7 @@ fn check_traits(file: &TextFile, rust: &RustText, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Checks that public re-exports are only in lib.rs, so that one page shows them.
+/// Checks that `pub use` occurs only in `lib.rs` or `mod.rs`, and that there is no prelude.
 fn check_exports(file: &TextFile, rust: &RustText, findings: &mut Vec<Finding>) {
     let at_home = file.path.ends_with("/lib.rs") || file.path.ends_with("/mod.rs");
     if !at_home && !file.is_test() {

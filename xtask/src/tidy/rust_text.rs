@@ -8,23 +8,23 @@ pub struct RustText {
     pub code: String,
     /// The source with comments alone replaced by spaces.
     pub with_strings: String,
-    /// For each line, whether it stands in an item marked `#[cfg(test)]`.
+    /// For each line, whether it is in an item marked `#[cfg(test)]`.
     test_lines: Vec<bool>,
 }
 
 /// One identifier or keyword.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Word<'a> {
-    /// The word.
+    /// The text of the identifier or keyword.
     pub text: &'a str,
-    /// Its line, from 1.
+    /// The number of the word's line, from 1.
     pub line: usize,
-    /// Where it starts in the code.
+    /// The byte offset of the word in the source.
     pub at: usize,
 }
 
 impl RustText {
-    /// Reads a source.
+    /// Separates the code in `source` from comments and strings, and finds the lines of tests.
     pub fn new(source: &str) -> RustText {
         let (code, with_strings) = mask(source);
         let test_lines = test_lines(&code);
@@ -70,7 +70,7 @@ impl RustText {
         })
     }
 
-    /// The lines, from 1, where `pattern` stands in the code, not as part of a longer word.
+    /// The lines, from 1, where `pattern` occurs in the code, not as part of a longer word.
     pub fn lines_with(&self, pattern: &str) -> Vec<usize> {
         let bytes = self.code.as_bytes();
         let starts_word = pattern.as_bytes().first().is_some_and(|byte| is_word_byte(*byte));
@@ -103,7 +103,7 @@ impl RustText {
         })
     }
 
-    /// All that may change what the code does, in a form that layout and comments do not change.
+    /// The source without comments and tests, and with normalized whitespace. Format documents carry the hash of this text.
     pub fn essence(&self) -> String {
         let lines = self.with_strings.lines().enumerate().filter(|(at, _)| !self.is_test_line(at + 1));
         lines.flat_map(|(_, line)| line.split_whitespace()).collect::<Vec<_>>().join(" ")
@@ -143,11 +143,11 @@ fn mask(source: &str) -> (String, String) {
             at += 1;
         }
     }
-    // Blanking replaces whole characters by spaces, so both stay UTF-8.
+    // `blank` replaces whole characters by spaces, so both buffers are still valid UTF-8.
     (String::from_utf8_lossy(&code).into_owned(), String::from_utf8_lossy(&with_strings).into_owned())
 }
 
-/// Spaces instead of everything but line ends.
+/// Replaces every byte except line feeds by a space.
 fn blank(bytes: &mut [u8]) {
     for byte in bytes {
         if *byte != b'\n' {
@@ -156,7 +156,7 @@ fn blank(bytes: &mut [u8]) {
     }
 }
 
-/// The length of the block comment at the front; they nest.
+/// The length in bytes of the block comment at the start of `rest`, including nested comments.
 fn block_comment_len(rest: &[u8]) -> usize {
     let mut depth = 0;
     let mut at = 0;
@@ -177,7 +177,7 @@ fn block_comment_len(rest: &[u8]) -> usize {
     rest.len()
 }
 
-/// If a string or character literal starts at `at`: how many bytes stand before its content, and its whole length.
+/// If a string or character literal starts at `at`: the length of its opening delimiter, and its whole length.
 fn literal_len(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
     let rest = &bytes[at..];
     let in_word = at > 0 && is_word_byte(bytes[at - 1]);
@@ -185,7 +185,7 @@ fn literal_len(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
         b'"' => Some((1, 1 + quoted_len(&rest[1..], b'"'))),
         b'r' if !in_word || bytes[at - 1] == b'b' || bytes[at - 1] == b'c' => raw_string_len(rest),
         b'\'' => {
-            // A lifetime has no closing quote right after one character.
+            // A quote starts a character literal or a lifetime. Only a literal has a closing quote after one character.
             let character = rest.get(1)?;
             if *character == b'\\' {
                 return Some((1, 1 + quoted_len(&rest[1..], b'\'')));
@@ -201,7 +201,7 @@ fn literal_len(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
     }
 }
 
-/// The length up to and with the closing quote.
+/// The number of bytes of `rest` up to and including the closing quote.
 fn quoted_len(rest: &[u8], quote: u8) -> usize {
     let mut at = 0;
     while at < rest.len() {
@@ -214,7 +214,7 @@ fn quoted_len(rest: &[u8], quote: u8) -> usize {
     rest.len()
 }
 
-/// The content's start and the length of the raw string at the front, if there is one.
+/// If `rest` starts with a raw string: the offset of its content, and its whole length.
 fn raw_string_len(rest: &[u8]) -> Option<(usize, usize)> {
     let hashes = rest[1..].iter().take_while(|byte| **byte == b'#').count();
     if rest.get(1 + hashes) != Some(&b'"') {
@@ -244,7 +244,7 @@ fn test_lines(code: &str) -> Vec<bool> {
     lines
 }
 
-/// The length of the braces at the front with all between them.
+/// The length in bytes of the `{...}` block at the start of `item`, including both braces.
 fn braces_len(item: &str) -> usize {
     let mut depth = 0usize;
     for (at, character) in item.char_indices() {
@@ -266,7 +266,7 @@ fn braces_len(item: &str) -> usize {
 mod tests {
     use super::RustText;
 
-    /// What remains of a source as code, and with strings.
+    /// Checks that `source` equals `code` after comments and string contents are removed, and that the number of lines is unchanged.
     fn check(source: &str, code: &str) {
         let text = RustText::new(source);
         let squeezed = text.code.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -8,14 +8,14 @@ use anyhow::{Context, Result};
 
 use crate::tidy::rust_text::RustText;
 
-/// One file that is text.
+/// A file of the workspace that is valid UTF-8.
 #[derive(Debug)]
 pub struct TextFile {
-    /// From the root of the workspace, with `/`.
+    /// The path of the file, relative to the root of the workspace, with `/` as the separator.
     pub path: String,
-    /// Its content.
+    /// The content of the file.
     pub text: String,
-    /// Its content as Rust, if it is Rust.
+    /// For a `.rs` file: its content, with the code separated from comments and strings.
     pub rust: Option<RustText>,
 }
 
@@ -43,7 +43,7 @@ impl Tree {
         for path in paths {
             let bytes = match fs::read(root.join(&path)) {
                 Ok(bytes) => bytes,
-                // Deleted, but the deletion is not committed yet.
+                // Git still lists a deleted file until the deletion is staged.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error).with_context(|| format!("reading {path}")),
             };

@@ -7,16 +7,16 @@ use crate::tidy::{Finding, Tree};
 
 /// How many vague pronouns a folder may have for each 1,000 words.
 const PER_THOUSAND_MAX: usize = 2;
-/// A folder with fewer words counts as if it had so many: two pronouns are always allowed.
+/// A folder with fewer words is treated as if it had this many, so two vague pronouns are always allowed.
 const WORDS_MIN: usize = 1_000;
 
 /// Pronouns that hide the name of the thing that acts.
 const PRONOUNS: &[&str] =
     &["who", "whoever", "whom", "nobody", "somebody", "everybody", "anybody", "whatever"];
-/// Pairs of words that do the same.
+/// Pairs of words that count as vague pronouns, because they replace a noun.
 const PAIRS: &[&str] = &["what is", "what was", "what are", "what were", "one that", "ones that"];
 
-/// The comments and documents of a folder.
+/// The word count and the vague pronouns in the comments and documents of one folder.
 #[derive(Default)]
 struct Folder<'a> {
     words: usize,
@@ -57,7 +57,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The folder that has a limit: a crate, another folder at the top, or `.` for the files beside them.
+/// The folder in which the vague pronouns of `path` are counted: its crate, its top-level folder, or `.` for a file in the root.
 fn folder(path: &str) -> &str {
     let depth = if path.starts_with("crates/") { 2 } else { 1 };
     path.match_indices('/').nth(depth - 1).map_or(".", |(end, _)| &path[..end])

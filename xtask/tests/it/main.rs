@@ -1,4 +1,4 @@
-//! The repository is tidy, and each rule of tidy works: the tests break each rule once in a small tree.
+//! Tests that the repository passes `cargo xtask tidy`, and that each rule of tidy detects a violation in a small sample workspace.
 
 mod planted;
 

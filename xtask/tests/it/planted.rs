@@ -1,4 +1,4 @@
-//! Each test breaks a rule in a small tree that has no other findings.
+//! Each test breaks one rule of tidy in a small sample workspace that otherwise passes all rules.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ const CLIPPY: &str = "too-many-lines-threshold = 70\ndisallowed-methods = [\"std
 const LIB: &str = "//! A room that knows nothing of others.\n\nmod raft;\n";
 const RAFT: &str = "//! The protocol.\n\n/// A step.\npub fn step() {}\n";
 
-/// A small workspace without findings.
+/// The files of a small sample workspace that passes all rules of tidy.
 fn tidy_tree() -> Vec<(String, String)> {
     let mut files = vec![
         ("Cargo.toml".to_owned(), MANIFEST.to_owned()),
@@ -34,7 +34,7 @@ fn tidy_tree() -> Vec<(String, String)> {
     files
 }
 
-/// The findings after these files were added to the small tree, or replaced files of it.
+/// Runs tidy on the sample workspace, with the files in `changes` added or replaced.
 fn findings(changes: &[(&str, &str)], exemptions: &[Exemption]) -> Vec<Finding> {
     let folder = TempDir::new().expect("a temporary folder");
     let mut files = tidy_tree();
@@ -47,7 +47,7 @@ fn findings(changes: &[(&str, &str)], exemptions: &[Exemption]) -> Vec<Finding> 
     tidy::check(folder.path(), exemptions).expect("the tree can be read")
 }
 
-/// Expects that these changes break one rule once, at this line, with these words in the message.
+/// Expects that the files in `changes` cause exactly one finding: of `rule`, at `line`, with `words` in its message.
 fn check(changes: &[(&str, &str)], rule: &str, line: usize, words: &str) {
     let findings = findings(changes, &[]);
     let [finding] = findings.as_slice() else {
@@ -64,7 +64,7 @@ fn findings_exempted(changes: &[(&str, &str)], finding: &Finding) -> Vec<Finding
     findings(changes, &[Exemption { rule: finding.rule, path, reason: "a test" }])
 }
 
-/// Puts these lines into crates/core/src/raft.rs, from line 2 on, and expects one finding.
+/// Puts `lines` into crates/core/src/raft.rs, from line 2 on, and expects one finding.
 fn check_core(lines: &str, rule: &str, line: usize, words: &str) {
     check(
         &[(
@@ -77,12 +77,12 @@ fn check_core(lines: &str, rule: &str, line: usize, words: &str) {
     );
 }
 
-/// The same in a crate that is not pure.
+/// Puts `lines` into the crate `quorate` of the sample workspace, where clocks and threads are allowed, and expects one finding.
 fn check_quorate(lines: &str, rule: &str, line: usize, words: &str) {
     check(&[("crates/quorate/src/raft.rs", &format!("//! The runtime.\n{lines}\n"))], rule, line, words);
 }
 
-/// Expects no finding for these lines in crates/core/src/raft.rs.
+/// Expects no finding for `lines` in crates/core/src/raft.rs.
 fn check_fine(lines: &str) {
     let text = format!("//! The protocol.\n{lines}\n/// A step.\npub fn step() {{}}\n");
     let findings = findings(&[("crates/core/src/raft.rs", &text)], &[]);
@@ -179,7 +179,7 @@ fn words_that_have_no_place_in_code() {
     check_fine("pub trait Disk {}\npub trait StateMachine {}\ntrait Private {}");
 }
 
-/// A test of the core simulates the disk.
+/// Tests may call `Durable::attest`, because they simulate the disk.
 #[test]
 fn a_test_may_say_that_a_write_is_durable() {
     let tests = "//! Tests.\nconst FOLDER: &str = \"golden\";\nfn a() { Durable::attest(1); }\n";
@@ -338,7 +338,7 @@ fn planted_bugs_stand_once_are_tried_and_never_ship() {
     }
 }
 
-/// The tie ignores comments and layout, and breaks when the code changes. The update repairs it.
+/// The hash in a format document ignores comments and layout, but not changes of the code. `hash --update` renews it.
 #[test]
 fn a_format_document_follows_its_code() {
     let folder = TempDir::new().expect("a temporary folder");

@@ -1,10 +1,10 @@
-//! The problems that a status shows, without a cluster.
+//! Tests of the diagnosis with hand-written statuses, without a running cluster.
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::diagnosis::findings;
 use serde_json::{Value, json};
 
-/// A status of three voters. `nodes`: the changes to the healthy status of each node, or a text: why it did not answer.
+/// Builds the status of three voters. Each item of `nodes` is an object that overrides healthy values, or the error text of an unreachable node.
 fn status(leader: Option<u64>, nodes: [Value; 3]) -> ClusterStatus {
     let (mut members, mut failed) = (Vec::new(), Vec::new());
     for (id, change) in (1_u64..).zip(nodes) {
@@ -22,7 +22,7 @@ fn status(leader: Option<u64>, nodes: [Value; 3]) -> ClusterStatus {
     serde_json::from_value(status).unwrap()
 }
 
-/// Checks the problems, as `code node`, and the words in the first one.
+/// Checks that the findings, formatted as `code node`, equal `expected`, and that the first finding contains `words`.
 fn check(statuses: &[ClusterStatus], expected: &[&str], words: &str) {
     let found = findings(statuses);
     let name = |finding: &Value| format!("{} {}", finding["code"].as_str().unwrap(), finding["node"]);
@@ -61,7 +61,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     let slow_leader = status(Some(1), [json!({"fsync_p99_us": 262_144}), well(), well()]);
     check(&[slow_leader], &["slow_disk 1"], "the disk of node 1, the leader, is slow");
     let skewed = || json!({"clock_skew_ms": 60_000});
-    // The leader compares its own wrong clock with the others.
+    // Both followers seem to have the same skew, so the leader's own clock is the wrong one.
     check(&[status(Some(1), [well(), skewed(), skewed()])], &["clock_off 1"], "60000 ms behind");
 
     let no_quorum = status(None, [well(), down(), down()]);
@@ -75,7 +75,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     );
 }
 
-/// The answer of a node that is cut off shows three problems, and the others reach each other.
+/// Node 3 is partitioned from the other nodes, but answers the client. The diagnosis must report only that, and not a missing leader.
 #[test]
 fn a_node_that_answers_only_the_caller_is_named_as_cut_off() {
     let silent = || json!("timed out");

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::output::{Output, entry, moment, number};
 use crate::stderr::{note, set_bar};
 
-/// What a backup holds.
+/// The summary of a backup file that `backup create` and `backup verify` print.
 #[derive(Serialize)]
 struct Contents {
     file: String,
@@ -37,7 +37,7 @@ struct Contents {
     instances: Option<u64>,
 }
 
-/// `backup create`. The file gets its name only after it was checked.
+/// Runs `backup create`. It downloads into `FILE.part`, verifies that file, and only then renames it.
 pub(crate) async fn create(
     context: &mut Context,
     common: &Common,
@@ -58,14 +58,14 @@ pub(crate) async fn create(
     let locked = lock(&partial)?;
     let downloaded = download(context, &locked, &partial, patience).await;
     let saved = downloaded.and_then(|()| {
-        // The program may be older than the cluster. The backup is good nevertheless.
+        // Accept every feature level: the backup is valid even if the cluster is newer than this program.
         let contents = read(&partial, Level::MAX)?;
         check_name()?;
         std::fs::rename(&partial, &path).map_err(|error| Failure::file(&path, "write", &error))?;
         Ok(contents)
     });
     let mut contents = saved.inspect_err(|_| {
-        // If this fails, the next call for the same file writes over it.
+        // If the partial file cannot be removed, the next `backup create` with the same file name overwrites it.
         let _ = std::fs::remove_file(&partial);
     })?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -75,12 +75,12 @@ pub(crate) async fn create(
     show(&mut context.output, &contents)
 }
 
-/// `backup verify`.
+/// Runs `backup verify`: checks the whole backup file and prints its summary.
 pub(crate) fn verify(output: &mut Output, path: &Path) -> Result<Exit, Failure> {
     show(output, &read(path, Level::supported_with(FEATURE_LEVEL_MAX))?)
 }
 
-/// `backup restore`.
+/// Runs `backup restore`: creates the data folder of a new cluster from a backup file.
 pub(crate) fn restore(output: &mut Output, path: &Path, data_dir: &Path) -> Result<Exit, Failure> {
     let restored = quorate::recovery::restore(path, data_dir, FEATURE_LEVEL_MAX);
     let restored = restored.map_err(|error| match error {
@@ -98,14 +98,14 @@ pub(crate) fn restore(output: &mut Output, path: &Path, data_dir: &Path) -> Resu
     )
 }
 
-/// Opens the partial file, which no other call may use at the same time.
+/// Opens and locks the `.part` file of a download, so that no other process writes it at the same time.
 fn lock(path: &Path) -> Result<File, Failure> {
     let identity = |file: Metadata| Some((file.dev(), file.ino()));
     let open = || {
         let mut options = File::options();
         let file = options.create(true).truncate(false).write(true).mode(0o600).open(path)?;
         file.try_lock()?;
-        // Another call may have completed this file and given it its name before the lock was free.
+        // Another process may have finished and renamed the file between `open` and `try_lock`.
         if identity(file.metadata()?) != std::fs::metadata(path).ok().and_then(identity) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -207,7 +207,7 @@ fn show(output: &mut Output, contents: &Contents) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Keeps the last bytes of the state: they tell how much it holds.
+/// A writer that keeps only the last bytes of a snapshot. They contain the numbers of definitions and instances.
 struct End {
     last: Vec<u8>,
     progress: Progress,
@@ -277,9 +277,9 @@ fn default_name() -> PathBuf {
     PathBuf::from(format!("quorate-{}.backup", now.replace(':', "")))
 }
 
-/// The longest time without a byte. Before the first one a node may write a state of many GiB to its disk.
+/// The default idle timeout of a download. It is long, because a node may write a snapshot of many GiB before it sends the first byte.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// The interval between two lines about the progress.
 const LINE_EVERY: Duration = Duration::from_secs(5);
-/// More bytes than the end record of a state has.
+/// How many bytes at the end of a snapshot are kept: enough for its last record, which has the totals.
 const END_BYTES: usize = 64;

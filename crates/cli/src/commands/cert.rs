@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::stderr::note;
 
-/// `cert`. Prints each new folder.
+/// Runs `quorate cert`: creates the certificate authority or certificates, and prints each new folder.
 pub(crate) fn cert(output: &mut Output, command: CertCommand) -> Result<Exit, Failure> {
     match command {
         CertCommand::Init { domain, dir } => {

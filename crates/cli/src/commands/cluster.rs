@@ -34,10 +34,11 @@ pub(crate) async fn status(context: &mut Context) -> Result<Exit, Failure> {
     Ok(if status.members.is_empty() { Exit::Unavailable } else { Exit::Ok })
 }
 
-/// `cluster add`. The answer has the identity of the new node.
+/// Runs `cluster add`: adds a node, and prints its id and the command that starts it.
 pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, Failure> {
     let added = context.client.add_member(add).await.map_err(Failure::of_write)?;
-    // The version of the new node is unknown here, so there is a warning. The node was added, so it is no failure if there is no status.
+    // Warn about the required feature level, because the version of the new node is unknown here. If the status request
+    // fails, the command still succeeds: the node was added.
     let levels = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
     if let Some(level) = levels.iter().filter_map(|member| member.feature_level).max() {
         warn(&format!(
@@ -61,13 +62,13 @@ pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, 
     Ok(Exit::Ok)
 }
 
-/// `cluster promote`.
+/// Runs `cluster promote`: the learner becomes a voter when it has caught up.
 pub(crate) async fn promote(context: &mut Context, node: u64) -> Result<Exit, Failure> {
     let changed = context.client.promote_member(node).await.map_err(Failure::of_write)?;
     tell(context, &changed, "becomes a voter when it has caught up")
 }
 
-/// `cluster remove`. After it the node can be stopped.
+/// Runs `cluster remove`: removes a node from the membership. Afterwards the node can be stopped.
 pub(crate) async fn remove(context: &mut Context, node: u64) -> Result<Exit, Failure> {
     let changed = context.client.remove_member(node).await.map_err(Failure::of_write)?;
     tell(context, &changed, "is removed: stop it, and delete its data")
@@ -125,7 +126,7 @@ fn table(context: &mut Context, status: &ClusterStatus) -> Result<(), Failure> {
     context.output.table(&head, rows.into_iter().map(|(_, row)| row).collect())
 }
 
-/// The role of a node, and what keeps it from its work.
+/// The role of a node as text, followed by its problems, such as a full disk or damaged entries.
 pub(crate) fn role(member: &Member) -> String {
     let mut role = match (member.removed, member.voter) {
         (true, _) => "removed".to_owned(),

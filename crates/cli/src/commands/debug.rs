@@ -27,11 +27,11 @@ use crate::waiting::{ask_all, client_of};
 struct Collected {
     /// The text of each file, by its name.
     files: BTreeMap<String, String>,
-    /// The missing parts, each with the reason.
+    /// The nodes and files that could not be collected for the archive, each with the reason.
     missing: Vec<String>,
 }
 
-/// The result for programs.
+/// The JSON output of `debug zip`.
 #[derive(Serialize)]
 struct Written<'a> {
     file: &'a Path,
@@ -56,7 +56,7 @@ pub(crate) async fn zip(
     let mut collected = Collected::default();
     collected.add("diagnosis.json", Ok(json(&diagnosis)));
 
-    // A node that is cut off from the others may still answer here.
+    // Take the members from all answers: this program may reach a node that is cut off from the other nodes.
     let statuses = answers.iter().filter_map(|answer| answer.as_ref().ok());
     let members = statuses.flat_map(|status| &status.members).map(|member| (member.id, member.api.clone()));
     let members = members.collect::<BTreeMap<_, _>>();
@@ -98,7 +98,7 @@ pub(crate) async fn zip(
     Ok(Exit::Ok)
 }
 
-/// Asks one node.
+/// Fetches the cluster status, the settings and the metrics from one node.
 async fn collect(id: u64, client: Client) -> Collected {
     let (status, config, metrics) = tokio::join!(client.cluster(), client.config(), client.metrics());
     let mut collected = Collected::default();

@@ -65,7 +65,7 @@ fn line(event: &Event) -> String {
     format!("{:24}  {instance:30}  {:<9}  {way}", moment(record.time_ms), record.revision)
 }
 
-/// A misspelt name would wait for ever. The machine may also come later, so this is no error.
+/// Warns if the filter names an unknown machine or state, because it would match nothing. This is not an error: the name may be defined later.
 async fn warn_of_unknown_names(context: &Context, filter: &EventFilter) {
     let Some(machine) = &filter.machine else { return };
     match (context.client.count(machine).await, &filter.state) {
@@ -84,7 +84,7 @@ fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, Fa
     Ok(EventFilter { machine: Some(machine), id, state })
 }
 
-/// `hooks`.
+/// Runs `quorate hooks`: lists, sets, pauses, resumes or deletes webhooks.
 pub(crate) async fn hooks(context: &mut Context, command: HookCommand) -> Result<Exit, Failure> {
     let (name, set) = match command {
         HookCommand::List => {
@@ -102,7 +102,7 @@ pub(crate) async fn hooks(context: &mut Context, command: HookCommand) -> Result
             return done(context, &format!("{name} is deleted"), &deleted);
         }
         HookCommand::Set { name, url, of, state, from } => {
-            // Without a filter an existing hook keeps its own.
+            // Without `--of` and `--state`, an existing hook keeps its filter.
             let filter = match (of.is_none() && state.is_none(), present(context, &name).await) {
                 (true, Ok(before)) => before.filter,
                 _ => filter(of.as_deref(), state)?,

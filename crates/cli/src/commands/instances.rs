@@ -18,7 +18,7 @@ use crate::pages;
 use crate::stderr::note;
 use crate::target::{self, Target};
 
-/// `create MACHINE[/ID]`. If the user gives no key, a random key makes the retries of the client safe.
+/// `create MACHINE[/ID]`. If the user gives no key, a random idempotency key makes the retries of the client safe.
 pub(crate) async fn create(
     context: &mut Context,
     target: &str,
@@ -77,7 +77,7 @@ pub(crate) async fn create(
     Ok(creation.meaning().exit)
 }
 
-/// The hint for a key that belongs to another request.
+/// The hint for an idempotency key that was already used for a different request.
 pub(crate) const NEW_KEY: &str = "another request was sent with this key: choose a new key";
 
 /// Writes a rejection as a table to stdout: it is a result and not an error.
@@ -99,7 +99,7 @@ pub(crate) fn say_rejected(rejection: &Rejection, hint: Option<String>) {
     Failure { hint, ..failure }.tell();
 }
 
-/// `get MACHINE/ID`.
+/// Runs `get MACHINE/ID`: prints one instance.
 pub(crate) async fn get(context: &mut Context, target: &str) -> Result<Exit, Failure> {
     let Target { machine, id } = Target::parse(target)?;
     let instance = match context.client.instance(&machine, &id).await {
@@ -135,7 +135,7 @@ pub(crate) async fn get(context: &mut Context, target: &str) -> Result<Exit, Fai
     Ok(Exit::Ok)
 }
 
-/// `list MACHINE`.
+/// Runs `list MACHINE`: prints the instances that match `query`, page by page.
 pub(crate) async fn list(
     context: &mut Context,
     machine: &str,
@@ -203,7 +203,7 @@ pub(crate) async fn count(context: &mut Context, machine: &str) -> Result<Exit, 
     Ok(Exit::Ok)
 }
 
-/// `history MACHINE/ID`.
+/// Runs `history MACHINE/ID`: prints the history of an instance. With `verify` it checks the signatures.
 pub(crate) async fn history(
     context: &mut Context,
     target: &str,
@@ -248,7 +248,7 @@ pub(crate) async fn history(
     }
 }
 
-/// A record without its last column.
+/// The table row of a history record. The caller adds the last column (data or signature).
 fn history_row(record: &HistoryRecord) -> Vec<String> {
     let [outcome, event, from, to] = change(&record.what);
     vec![

@@ -29,7 +29,7 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
         return Ok(Listeners::default());
     };
     if config.joined().map_err(|error| Failure::new(Exit::Error, error.to_string()))?.is_some() {
-        // Nothing needs the file now, so an error does no harm.
+        // The node has joined, so the file JOINING is no longer needed. A failure to remove it does no harm.
         let _ = std::fs::remove_file(note_file);
         note("this node is a member of its cluster already: --join has no effect");
         return Ok(Listeners::default());
@@ -76,7 +76,7 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
     let added = match client.add_member(&add).await {
         Err(error) if error.fate() == Fate::Unknown => found_added(&client, add, error).await?,
         Err(error @ ClientError::Refused { .. }) if add.id.is_none() => {
-            // With this file the next attempt would take the id of the member at this address.
+            // Remove the new file JOINING. Otherwise the next attempt would take over the id of an existing member with the same address.
             if asked_before.is_none() {
                 let _ = std::fs::remove_file(&note_file);
             }
@@ -128,7 +128,7 @@ fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failur
 /// Writes the address of this node to the file JOINING, with an fsync.
 fn write_note(note: &Path, address: &str) -> std::io::Result<()> {
     if let Some(directory) = note.parent() {
-        // The same permissions as the node itself would give: only for its own user.
+        // Only the owner may access the data folder, as when the node creates it.
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     let mut file = File::create(note)?;
@@ -144,7 +144,7 @@ async fn member_at(client: &Client, peer: &str) -> Result<Option<u64>, ClientErr
     Ok(all.find(|(_, known)| known.as_deref() == Some(peer)).map(|(id, _)| id))
 }
 
-/// The cluster refuses to add the node. If a member has its address already, the hint says how to go on.
+/// Builds the failure for a refused join. If a member already has the address `peer`, it adds a hint with the next step.
 async fn refusal(client: &Client, peer: &str, error: ClientError) -> Failure {
     let failure = Failure::from(error);
     match member_at(client, peer).await {
@@ -180,7 +180,7 @@ async fn found_added(
 
 /// The file with the address of the node while the cluster adds it.
 const NOTE_FILE: &str = "JOINING";
-/// The cluster may apply a request for this time after its answer was lost. The leader gives up earlier.
+/// How long to look for this node among the members after the answer to the join request was lost. The leader's own timeout is shorter.
 const LOST_PATIENCE: Duration = Duration::from_secs(12);
 /// The interval between two requests for the members.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);

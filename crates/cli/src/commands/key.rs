@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::stderr::{note, warn};
 
-/// `key`.
+/// Runs `quorate key`: creates or revokes the signing key of a principal.
 pub(crate) async fn key(context: &mut Context, command: KeyCommand) -> Result<Exit, Failure> {
     match command {
         KeyCommand::Create { name, file } => {
@@ -36,7 +36,7 @@ pub(crate) async fn key(context: &mut Context, command: KeyCommand) -> Result<Ex
     Ok(Exit::Ok)
 }
 
-/// Makes the file first: if it cannot be written, nothing has happened.
+/// Creates a signing key and registers its public key. The key file is created first: if that fails, the cluster is unchanged.
 async fn create(context: &mut Context, name: &str, path: &Path) -> Result<(), Failure> {
     let cannot = |error: std::io::Error| {
         Failure::new(Exit::Error, format!("cannot write {}: {error}", path.display()))
@@ -79,13 +79,13 @@ pub(crate) fn read(path: &Path) -> Result<SigningKey, Failure> {
     SigningKey::read(&text).map_err(cannot)
 }
 
-/// The time limit of a proposal that is signed now, in milliseconds since 1970.
+/// The default expiry time of a proposal that is signed now, in milliseconds since 1970.
 pub(crate) fn default_until_ms() -> u64 {
     let until = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + VALID_FOR;
     u64::try_from(until.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Checks the signatures of a page. Each invalid record is named on stderr and counted.
+/// Checks the signatures on a page of a history. Each invalid record is named on stderr and counted.
 pub(crate) fn verify(page: &HistoryPage, invalid: &Cell<u64>) {
     for record in &page.records {
         if let Err(why) = signer(&page.machine, &page.id, record) {
@@ -95,7 +95,7 @@ pub(crate) fn verify(page: &HistoryPage, invalid: &Cell<u64>) {
     }
 }
 
-/// A record of the history in the words of `--verify`.
+/// The text in the SIGNATURE column of `history --verify`: the signer, "unsigned", or why the signature is invalid.
 pub(crate) fn proof_of(machine: &str, id: &str, record: &HistoryRecord) -> String {
     match signer(machine, id, record) {
         Ok(Some((name, key))) => format!("signed by {name} with key {key}"),
@@ -143,7 +143,7 @@ fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(Str
 
 /// For how long a signed proposal can be sent, if the user names no time.
 const VALID_FOR: Duration = Duration::from_secs(600);
-/// The largest key file in bytes.
+/// The maximum size of a key file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 #[cfg(test)]

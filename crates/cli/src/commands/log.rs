@@ -23,7 +23,7 @@ struct FoundJson<'a> {
     what: &'a str,
 }
 
-/// The JSON output.
+/// The JSON output of `log inspect`.
 #[derive(Serialize)]
 struct InspectionJson<'a> {
     findings: Vec<FoundJson<'a>>,
@@ -141,7 +141,7 @@ impl From<&Totals> for TotalsJson {
 
 /// The data folder of a node. The user may also name the folder of the segments inside of it.
 fn data_folder(dir: &Path) -> Result<PathBuf, Failure> {
-    // One of these files may be missing because of the damage.
+    // Any one of the three files identifies a data folder, because a damaged folder may lack the others.
     let is_data = |folder: &Path| [IDENTITY, "LOG", "PEERS"].iter().any(|name| folder.join(name).is_file());
     if is_data(dir) {
         return Ok(dir.to_owned());

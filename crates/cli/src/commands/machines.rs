@@ -57,7 +57,7 @@ pub(crate) fn check(output: &mut Output, arguments: CheckArgs) -> Result<Exit, F
     for path in &files {
         let mut source = match DefinitionFile::read(path) {
             Ok(source) => source,
-            // The other files are checked all the same.
+            // Report the unreadable file, and continue with the other files.
             Err(failure) => {
                 failure.tell();
                 reports.push(CheckReport::unread(path, &failure));
@@ -92,7 +92,7 @@ pub(crate) fn check(output: &mut Output, arguments: CheckArgs) -> Result<Exit, F
     Ok(if all_ok { Exit::Ok } else { unread.unwrap_or(Exit::Error) })
 }
 
-/// `check FILE --run STEPS`.
+/// Runs `check FILE --run STEPS`: checks one definition, then applies the steps to a new instance without a cluster.
 fn rehearse(
     output: &mut Output,
     files: &[PathBuf],
@@ -152,7 +152,7 @@ pub(crate) async fn apply(context: &mut Context, files: &[PathBuf]) -> Result<Ex
     Ok(Exit::Ok)
 }
 
-/// `machines`.
+/// Runs `quorate machines`: lists the machines of the cluster.
 pub(crate) async fn machines(context: &mut Context, limit: Option<u64>) -> Result<Exit, Failure> {
     let head = ["MACHINE", "VERSION", "INSTANCES", "HASH", "DESCRIPTION"];
     let request = async |context: &Context, page_len, cursor| {
@@ -174,7 +174,7 @@ fn machine_row(machine: &MachineSummary) -> Vec<String> {
     ]
 }
 
-/// `machine NAME`. For people it is a picture.
+/// Runs `machine NAME`: prints the definition as a text diagram, or as JSON if the output format is JSON.
 pub(crate) async fn machine(
     context: &mut Context,
     name: &str,
@@ -249,7 +249,7 @@ impl DefinitionFile {
         }
         let bytes = fs::read(path).map_err(|error| Failure::file(path, "read", &error))?;
         let checked = quorate_machine::parse_bytes(&bytes, format);
-        // If the file is not UTF-8, the check has reported it, and this text only helps to show the place.
+        // If the file is not UTF-8, the check has reported it, and this text only helps to show the position of the error.
         let text = String::from_utf8_lossy(&bytes).into_owned();
         Ok(DefinitionFile { path: path.to_owned(), text, format, checked })
     }

@@ -16,7 +16,7 @@ use crate::output::entry;
 use crate::stderr::note;
 use crate::target::Target;
 
-/// `propose MACHINE/ID EVENT`. If the user gives no key, a random key makes the retries of the client safe.
+/// `propose MACHINE/ID EVENT`. If the user gives no key, a random idempotency key makes the retries of the client safe.
 pub(crate) async fn propose(context: &mut Context, arguments: ProposeArgs) -> Result<Exit, Failure> {
     let target = Target::parse(&arguments.target)?;
     let propose = body(&arguments)?;
@@ -24,7 +24,7 @@ pub(crate) async fn propose(context: &mut Context, arguments: ProposeArgs) -> Re
     let traceparent = arguments.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
     let options = WriteOptions { explain: arguments.explain, traceparent, ..options };
     let Target { machine, id } = &target;
-    // Only the same time limit gives the same signature, so it belongs to the key of a repeated command.
+    // A retry of a signed proposal needs the same `--until` to get the same signature, so the retry hint shows it after the key.
     let (sent, key) = match &arguments.sign {
         None => (context.client.propose(machine, id, &propose, &options).await, key),
         Some(file) => {
@@ -62,7 +62,7 @@ pub(crate) async fn propose(context: &mut Context, arguments: ProposeArgs) -> Re
     Ok(answer.outcome.meaning().exit)
 }
 
-/// The trace context of a new trace. Its id is told, so that the user can search for it.
+/// The trace context of a new trace. Its id is printed, so that the user can search for it.
 fn new_trace() -> String {
     let (trace, span) = (random_id() | 1, random_id() >> 64 | 1);
     note(&format!("trace {trace:032x}"));
@@ -87,7 +87,7 @@ fn body(arguments: &ProposeArgs) -> Result<Propose, Failure> {
     })
 }
 
-/// The JSON object in a flag.
+/// Parses the value of a command-line flag as a JSON object.
 pub(crate) fn json_object(flag: &str, text: &str) -> Result<Map<String, Value>, Failure> {
     let object = serde_json::from_str(text).map_err(|error| {
         Failure::usage(format!("{flag} is not a JSON object: {}", json_fault(&error)))
@@ -129,7 +129,7 @@ fn tell(context: &mut Context, answer: &Answer) -> Result<(), Failure> {
     }
 }
 
-/// One step as a row. The time is measured by the clock of this node; the clocks of two nodes are never compared.
+/// One step of `--explain` as a table row. The time comes from the clock of the step's node; clocks of two nodes are never compared.
 fn step_row(step: &ExplainStep) -> Vec<String> {
     let what = match &step.step {
         StepKind::Accepted => "accepted from the client".to_owned(),
@@ -150,7 +150,7 @@ fn milliseconds(us: u64) -> String {
     format!("{:>5}.{:03} ms", us / 1000, us % 1000)
 }
 
-/// The hint for a rejection. Most codes need none: a new one is not mentioned here.
+/// The hint for a rejected proposal. `None` for the rejection codes that need no hint.
 async fn advice(
     context: &Context,
     target: &Target,

@@ -24,7 +24,7 @@ struct SurveyJson {
     best: Option<u64>,
     /// The writes that may be lost, as a text.
     loss: String,
-    /// Whether certainly nothing is lost.
+    /// Whether it is certain that the recovery loses no write.
     nothing_lost: bool,
     /// The reason why a new cluster is refused.
     refused: Option<String>,
@@ -60,7 +60,7 @@ struct RecoveredJson {
     settings: String,
 }
 
-/// `recover DIR...`.
+/// Runs `recover DIR...`: shows the state of the data folders, or with `--into` makes a new cluster from them.
 pub(crate) fn recover(output: &mut Output, arguments: &RecoverArgs) -> Result<Exit, Failure> {
     let survey = Survey::of(&arguments.dirs, quorate_machine::FEATURE_LEVEL_MAX);
     let Some(into) = &arguments.into else { return tell(output, &survey, &arguments.dirs) };
@@ -229,7 +229,7 @@ fn write_settings(recovered: &Recovered) -> Result<PathBuf, Failure> {
         node.get(),
         toml_text(&whole)
     );
-    // If the command is repeated, the changes of the user stay.
+    // Do not overwrite existing settings: the user may have edited them after an earlier run.
     if !path.exists() {
         // The token is a secret, so only the owner can read the file.
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);

@@ -14,7 +14,7 @@ use crate::output::Output;
 /// The id of the instance.
 const ID: &str = "rehearsal";
 
-/// One step with the instance after it. A deleted instance has no state.
+/// A row of the output of `check --run`: a step and the instance after it. `state` is `None` if the instance does not exist.
 #[derive(Serialize)]
 struct Played {
     step: String,
@@ -24,7 +24,7 @@ struct Played {
     context: Option<Map<String, Value>>,
 }
 
-/// A registry with one instance, and its clock.
+/// The state machine on which `check --run` plays its steps, with one instance and a simulated clock.
 struct Stage<'a> {
     registry: Registry,
     machine: &'a str,
@@ -122,7 +122,7 @@ impl Stage<'_> {
         None
     }
 
-    /// Lets time pass. Each timeout on the way has a row.
+    /// Advances the simulated clock by `later_ms`. Adds a row for each timeout that expires meanwhile.
     fn wait(&mut self, step: &str, later_ms: u64, rows: &mut Vec<Played>) {
         let until_ms = self.now_ms.saturating_add(later_ms);
         while let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= until_ms) {
@@ -156,7 +156,7 @@ impl Played {
     }
 }
 
-/// The steps between commas that are not within braces.
+/// Splits the value of `--run` into steps at each comma that is outside of braces.
 fn split(steps: &str) -> Vec<&str> {
     let (mut depth, mut begin, mut all) = (0_i32, 0, Vec::new());
     for (at, c) in steps.char_indices() {
@@ -175,5 +175,5 @@ fn split(steps: &str) -> Vec<&str> {
     all
 }
 
-/// Two states whose timeouts lead to each other would never end.
+/// Above this number of output rows, a wait stops firing timeouts. The timeouts of two states could otherwise alternate almost endlessly.
 const ROWS_MAX: usize = 1_000;

@@ -19,7 +19,7 @@ use crate::stderr::{note, warn};
 /// The default file of settings.
 const DEFAULT_FILE: &str = "quorate.toml";
 
-/// `server`. It runs until a signal, or until the node fails.
+/// Runs `quorate server`: one node, until a signal stops it or it fails.
 pub(crate) async fn server(common: &Common, arguments: &ServerArgs) -> Result<Exit, Failure> {
     let mut config = load(common, arguments)?;
     start_log(&config.log_level, config.log_format);
@@ -62,7 +62,8 @@ pub(crate) async fn server(common: &Common, arguments: &ServerArgs) -> Result<Ex
     }
 }
 
-/// Takes the orders of the program that has started this node with `--attached`: a byte stops the node, the end of stdin means that the program has ended.
+/// With `--attached`, the parent process controls the node through stdin. A byte starts a graceful shutdown. The end of
+/// stdin means that the parent has ended, so this process exits at once.
 fn read_stdin(stop: oneshot::Sender<()>) {
     let mut stdin = std::io::stdin().lock();
     if matches!(stdin.read(&mut [0]), Ok(1)) {
@@ -72,7 +73,7 @@ fn read_stdin(stop: oneshot::Sender<()>) {
     std::process::exit(i32::from(Exit::Error.code()))
 }
 
-/// `config dump`.
+/// Runs `config dump`: prints each setting with its value and its source.
 pub(crate) fn dump(output: &mut Output, common: &Common, arguments: &ServerArgs) -> Result<Exit, Failure> {
     let settings = load(common, arguments)?.dump();
     let settings = settings.into_iter().map(SettingValue::from);
@@ -94,7 +95,7 @@ fn load(common: &Common, arguments: &ServerArgs) -> Result<ServerConfig, Failure
     ServerConfig::load(file.as_deref(), environment(), &overrides(common, arguments)?).map_err(invalid)
 }
 
-/// The environment. Variables of Quorate are UTF-8; others are skipped.
+/// The environment variables of the process, without those that are not valid UTF-8.
 pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -181,14 +182,14 @@ pub(crate) fn stop_at_once() -> ! {
     std::process::exit(i32::from(Exit::Error.code()))
 }
 
-/// The request of a signal.
+/// The action that a Unix signal requests.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum SignalRequest {
-    /// SIGINT and SIGTERM.
+    /// SIGINT or SIGTERM: shut down.
     Stop,
-    /// SIGHUP. It asks a server to read its settings again, and tells a program in a terminal that the terminal was closed.
+    /// SIGHUP: by convention a request to reload the settings, which the server does not do. It is also sent when the terminal closes.
     Reload,
-    /// SIGUSR1.
+    /// SIGUSR1: print the status of the node.
     Status,
 }
 
@@ -230,7 +231,7 @@ impl Signals {
         while self.next().await != SignalRequest::Stop {}
     }
 
-    /// Waits for a request to stop, or for the end of the terminal.
+    /// Waits for SIGINT, SIGTERM or SIGHUP (the terminal was closed).
     pub(crate) async fn stop_or_hang_up(&mut self) {
         while self.next().await == SignalRequest::Status {}
     }

@@ -14,7 +14,7 @@ use crate::output::entry;
 use crate::stderr::note;
 use crate::target;
 
-/// `take MACHINE --state STATE EVENT`.
+/// Runs `take MACHINE --state STATE EVENT`: proposes the event to the oldest instance in that state.
 pub(crate) async fn take(context: &mut Context, arguments: TakeArgs) -> Result<Exit, Failure> {
     let TakeArgs { machine, state, event, condition, data, wait, repetition } = arguments;
     let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
@@ -50,7 +50,7 @@ pub(crate) async fn take(context: &mut Context, arguments: TakeArgs) -> Result<E
     Ok(outcome.meaning().exit)
 }
 
-/// `transact FILE`.
+/// Runs `transact FILE`: applies the creations and proposals in the file atomically.
 pub(crate) async fn transact(context: &mut Context, arguments: TransactArgs) -> Result<Exit, Failure> {
     let TransactArgs { file, repetition } = arguments;
     let text = match file.to_str() {
@@ -102,7 +102,7 @@ fn step_row((step, outcome): (&TransactionStep, &StepOutcome)) -> Vec<String> {
     vec![format!("{}/{}", step.machine, step.id), what.to_owned(), state.clone(), revision.to_string()]
 }
 
-/// `delete MACHINE/ID`.
+/// Runs `delete MACHINE[/ID]`: deletes an instance, or the machine if no id is given.
 pub(crate) async fn delete(context: &mut Context, arguments: DeleteArgs) -> Result<Exit, Failure> {
     let DeleteArgs { target, force, reason, repetition } = arguments;
     let (machine, id) = target::split(&target)?;
@@ -134,7 +134,7 @@ pub(crate) async fn delete(context: &mut Context, arguments: DeleteArgs) -> Resu
     Ok(deletion.meaning().exit)
 }
 
-/// `delete MACHINE`.
+/// Runs `delete MACHINE`: deletes a machine that has no instances.
 async fn delete_machine(
     context: &mut Context,
     machine: &str,

@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::stderr::{note, warn};
 
-/// A new token for programs.
+/// The JSON output of `token create`.
 #[derive(Serialize)]
 struct Created<'a> {
     name: &'a str,
@@ -21,7 +21,7 @@ struct Created<'a> {
     token: Option<&'a str>,
 }
 
-/// `token`.
+/// Runs `quorate token`: creates, lists or revokes principals.
 pub(crate) async fn token(context: &mut Context, command: TokenCommand) -> Result<Exit, Failure> {
     match command {
         TokenCommand::Create { name, roles, certificate } => {
@@ -81,7 +81,7 @@ async fn create(
     Ok(())
 }
 
-/// If the outcome is unknown, the cluster may have the hash of a token that was not printed.
+/// The failure of `token create`. If the cluster may have registered the token, which was never printed, the hint says to revoke it.
 fn failure(error: ClientError, name: &str) -> Failure {
     let failure = Failure::of_write(error);
     if matches!(failure.exit, Exit::Unknown | Exit::Applied) {
@@ -101,7 +101,7 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
     context.output.table(&["NAME", "BY", "ROLES", "KEY"], rows.collect())
 }
 
-/// 256 random bits. Programs that look for leaked secrets know the prefix.
+/// A new token of 256 random bits. Its prefix `quorate_` lets secret scanners recognise a leaked token.
 fn random_token() -> Result<String, Failure> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|error| {

@@ -1,4 +1,4 @@
-//! `top`: the state of the cluster, again and again, until Ctrl-C.
+//! `top` shows the state of the cluster and refreshes it periodically, until Ctrl-C.
 
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,11 @@ use crate::output::{Output, number};
 use crate::stderr::note;
 use crate::waiting::{ask_all, no_answer, statuses};
 
-/// The time limit for the answers. The nodes wait one second for each other.
+/// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The time before the first update.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// The most machines that are shown.
+/// The maximum number of machines that `top` shows.
 const MACHINES_LEN: u32 = 10;
 
 /// The commit index at a time, to compute the rate.
@@ -33,7 +33,7 @@ pub(crate) async fn top(output: &mut Output, common: &Common, arguments: &TopArg
     let (config, timeout) = (common.client()?, common.timeout(TIMEOUT)?);
     let client = Client::new(ClientConfig { call_timeout: Some(timeout), ..config.clone() })?;
     let (mut before, mut updates) = (None, 0);
-    // The first rate needs two looks at the cluster.
+    // A rate needs two samples of the commit index, so take one before the first update.
     if output.is_table()
         && let Some(status) = best(&statuses(&ask_all(&config, timeout).await))
     {
@@ -68,7 +68,7 @@ pub(crate) async fn top(output: &mut Output, common: &Common, arguments: &TopArg
                 return Err(Failure::new(Exit::Unavailable, no_answer(&answers)));
             }
             None if output.is_table() => output.screen(&no_answer(&answers))?,
-            // A program reads only JSON on stdout.
+            // The message goes to stderr, so that stdout contains only JSON.
             None => note(&no_answer(&answers)),
         }
         updates += 1;
@@ -80,7 +80,7 @@ pub(crate) async fn top(output: &mut Output, common: &Common, arguments: &TopArg
     Ok(Exit::Ok)
 }
 
-/// The committed entries each second since the last update. `None` at the first one.
+/// The committed entries per second since the previous sample. `None` for the first sample.
 fn rate(before: &mut Option<Sample>, status: &ClusterStatus) -> Option<u64> {
     let commit = status.members.iter().map(|member| member.commit).max().unwrap_or_default();
     let now = Instant::now();
@@ -110,7 +110,7 @@ fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     let row = |member: &Member| {
         let times = [member.fsync_p99_us, member.commit_p99_us].map(|us| us.map(time).unwrap_or_default());
         let [fsync, commit] = times;
-        // A node that has just started does not know what is committed until it hears a leader.
+        // A node that has just started does not know the commit index until it hears from a leader.
         let known = |value| if member.commit > 0 { number(value) } else { String::new() };
         vec![
             format!("n{}", member.id),
@@ -132,7 +132,7 @@ fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-/// A measured time: 0.5 ms, 33 ms.
+/// Formats microseconds as milliseconds, as in `0.5 ms` or `33 ms`.
 fn time(us: u64) -> String {
     if us < 10_000 { format!("{}.{} ms", us / 1_000, us % 1_000 / 100) } else { format!("{} ms", us / 1_000) }
 }

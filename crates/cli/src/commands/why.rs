@@ -1,4 +1,4 @@
-//! `why`: the problems of the cluster in plain words, each with advice. The judgement is in `quorate_api::diagnosis`.
+//! `why`: the problems of the cluster in plain words, each with advice. The rules that find the problems are in `quorate_api::diagnosis`.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::output::{Output, number};
 use crate::stderr::warn;
 use crate::waiting::{StatusAnswer, ask_all, no_answer, statuses};
 
-/// The time limit for the answers, unless the user chose another one. The nodes wait one second for each other.
+/// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The judgement about the cluster.
+/// The result of `quorate why`: the problems of the cluster, and its status.
 #[derive(Serialize)]
 pub(crate) struct Diagnosis {
     /// Whether there is no problem.
     healthy: bool,
-    /// The problems, the heaviest first.
+    /// The problems of the cluster, the most serious first.
     pub(crate) findings: Vec<Finding>,
     /// The status of the cluster, from the node that knows most.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -30,7 +30,7 @@ pub(crate) struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// The judgement by these answers. If no node has answered, that is the only problem.
+    /// Finds the problems in the status answers of the nodes. If no node has answered, that is the only problem.
     pub(crate) fn new(answers: &[StatusAnswer]) -> Diagnosis {
         let statuses = statuses(answers);
         let mut findings = diagnosis::findings(&statuses);
@@ -57,7 +57,7 @@ pub(crate) async fn why(output: &mut Output, common: &Common) -> Result<Exit, Fa
         OutputFormat::Jsonl => findings.iter().try_for_each(|finding| output.value(finding))?,
         OutputFormat::Table => {
             for (number, finding) in (1..).zip(findings) {
-                // A text of a server must not look like another line of this program.
+                // Escape control characters, so that text from a server cannot imitate another output line.
                 output.line(&format!("{number}. {}\n   {}", plain(&finding.what), finding.action))?;
             }
             if let Some(status) = status.as_ref().filter(|_| *healthy) {

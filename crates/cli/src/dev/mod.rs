@@ -33,31 +33,31 @@ use crate::waiting::client_of;
 
 /// The time limit for the first election.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
-/// The time limit for one question to a node that starts.
+/// The timeout of one request to a node that is starting.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between two questions to a node that starts.
+/// The polling interval while `dev` waits for nodes to start or to exit.
 const ASK_EVERY: Duration = Duration::from_millis(10);
-/// How long the nodes of an earlier `dev`, which was killed, may need until they have ended.
+/// How long to wait for the nodes of an earlier, killed `quorate dev` to exit.
 const OLD_NODES_WAIT: Duration = Duration::from_secs(2);
 /// The token of every `dev` cluster. The cluster id is computed from the token and the node ids.
 const TOKEN: &str = "quorate-dev";
-/// The variable for the level of the nodes' log.
+/// The environment variable that sets the log level of the nodes.
 const LOG_LEVEL: &str = "QUORATE_LOG__LEVEL";
 /// By default the log shows errors only: the user ends nodes on purpose, and the others log warnings about it.
 const DEFAULT_LEVEL: &str = "error";
-/// The certificates are renewed at each start.
+/// The validity of the certificates in days. `quorate dev` renews them at each start.
 const CERTIFICATE_DAYS: u32 = 365;
 
-/// The cluster and its console.
+/// The nodes of `quorate dev` and their web console.
 struct Cluster {
     nodes: Arc<Vec<DevNode>>,
     /// The address of the console.
     console: String,
     /// How to connect to the nodes.
     client: ClientConfig,
-    /// Serves the console. With certificates each node serves it alone, and nothing is here.
+    /// The listener of the web console. `None` with `--tls`: then only the nodes themselves serve the console.
     page: Option<tokio::net::TcpListener>,
-    /// Keeps another `dev` out of the folder.
+    /// The file lock that prevents another `quorate dev` from using the data folder.
     _lock: File,
 }
 
@@ -74,10 +74,10 @@ struct NodeJson {
     console: String,
 }
 
-/// `dev`. It runs until a signal. With certificates it ends when every node has ended, because then no page can start them.
+/// Runs `quorate dev` until a signal arrives. With `--tls` it also ends when all nodes have exited, because the console cannot restart them.
 pub(crate) async fn dev(output: &mut Output, arguments: &DevArgs) -> Result<Exit, Failure> {
     check_data(arguments)?;
-    // Each node reads these settings too. Here a mistake is told once, and before anything is written.
+    // Validate the settings from the environment here, so that an error is reported once (not by each node) and before any file is written.
     ServerConfig::load(None, environment().filter(|(name, _)| is_taken(name)), &[]).map_err(invalid)?;
     warn_of_open_folder(&arguments.data_dir);
     let mut signals = Signals::new()?;
@@ -91,7 +91,7 @@ pub(crate) async fn dev(output: &mut Output, arguments: &DevArgs) -> Result<Exit
     ran.map(|()| Exit::Ok)
 }
 
-/// Whether `dev` takes this variable: those of the log and of traces.
+/// Whether `dev` passes the environment variable `name` to its nodes. Of Quorate's settings it passes only those for logging and tracing.
 fn is_taken(name: &str) -> bool {
     name.starts_with("QUORATE_LOG__") || name.starts_with("QUORATE_TRACES__")
 }
@@ -141,7 +141,7 @@ fn node_dir(dir: &Path, id: u64) -> PathBuf {
 
 /// Finds all ports, writes the settings of the nodes, and starts them. If a port or the folder is in use, no settings are written.
 async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
-    // The highest port. If there is none, the command is wrong and leaves no folder.
+    // Check that the highest port is in range before the data folder is created.
     port(arguments.api_port, arguments.nodes, 2)?;
     let lock = lock(&arguments.data_dir)?;
     wait_for_old_nodes(arguments).await;
@@ -154,7 +154,7 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
     for (id, api, peer) in &bound {
         members.push((*id, [address(api)?, address(peer)?]));
     }
-    // The nodes bind these ports themselves.
+    // Release the reserved ports, so that the node processes can bind them.
     drop(bound);
     let scheme = if arguments.tls { "https" } else { "http" };
     let console = match &page {
@@ -193,7 +193,7 @@ fn lock(dir: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-/// If an earlier `dev` was killed, its nodes end at once, but a new one may be faster.
+/// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data folders, at most for `OLD_NODES_WAIT`.
 async fn wait_for_old_nodes(arguments: &DevArgs) {
     let begun = Instant::now();
     let folders = (1..=arguments.nodes).map(|id| node_dir(&arguments.data_dir, id));
@@ -208,7 +208,7 @@ async fn wait_for_old_nodes(arguments: &DevArgs) {
     }
 }
 
-/// Writes the settings of a node beside its data, as a file of `quorate server`.
+/// Writes the settings file for one node's `quorate server` next to its data folder. Returns the path.
 fn write_settings(
     arguments: &DevArgs,
     id: u64,
@@ -217,11 +217,11 @@ fn write_settings(
 ) -> Result<PathBuf, Failure> {
     let file = arguments.data_dir.join(format!("n{id}.toml"));
     let path = |path: &Path| match path.to_str() {
-        // A string of JSON is one of TOML too.
+        // A JSON string is also a valid TOML string.
         Some(path) => Ok(serde_json::Value::from(path).to_string()),
         None => Err(Failure::usage(format!("{}: the path is not valid UTF-8", path.display()))),
     };
-    // Each node reserves one file of the log at the start, so these are smaller than in a real cluster.
+    // Each node preallocates one log segment at its start, so the segments are smaller here than in a real cluster.
     let mut text = format!(
         "# `quorate dev` writes this file at each start.\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
         path(&node_dir(&arguments.data_dir, id))?
@@ -353,7 +353,7 @@ fn tell(
     output.line(&advice(arguments, &cluster.console, &endpoints, count))
 }
 
-/// The first things to try.
+/// The text that `dev` prints after its start: the address of the console and some commands to try.
 fn advice(arguments: &DevArgs, console: &str, endpoints: &str, count: usize) -> String {
     let (dir, quorum, program) = (arguments.data_dir.display(), count / 2 + 1, program());
     let buttons = if arguments.tls {

@@ -1,5 +1,5 @@
-//! The console of a `dev` cluster. It is that of the nodes, and can also kill, pause and start them. So it must go on when a node ends: this program
-//! passes each request on to a node that runs.
+//! The web console of a `dev` cluster: the console of the nodes, with buttons to kill, pause and start them. It must work
+//! while a node is down, so this program serves it and forwards each API request to a running node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ struct Told {
     state: State,
 }
 
-/// Serves the page until the program ends. More connections than [`CONNECTIONS_LEN_MAX`] wait.
+/// Serves the web console until the program ends. Connections beyond [`CONNECTIONS_LEN_MAX`] wait.
 pub(crate) async fn serve(listener: TcpListener, nodes: Nodes) -> std::io::Result<()> {
     let routes = Router::new()
         .route("/", get(Redirect::to(PAGE)))
@@ -64,10 +64,10 @@ pub(crate) async fn serve(listener: TcpListener, nodes: Nodes) -> std::io::Resul
 const CONNECTIONS_LEN_MAX: usize = 256;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The query tells the script of the page that this program can kill nodes.
+/// The path of the web console. The query `?dev` tells its script that this server can kill nodes.
 const PAGE: &str = "/ui/?dev";
 
-/// This program has the page too, so it opens when no node runs.
+/// Serves the start page of the web console from this program, so that it opens even if no node runs.
 async fn page(RawQuery(query): RawQuery) -> Response {
     if query.is_none() { Redirect::to(PAGE).into_response() } else { console_file("index.html") }
 }
@@ -76,7 +76,7 @@ async fn part(Path(file): Path<String>) -> Response {
     console_file(&file)
 }
 
-/// Refuses a request for another host, whose page may have got the address of this one (DNS rebinding). The nodes do the same: see `rules.rs`.
+/// Refuses a request whose host is not `localhost` or `127.0.0.1`, to prevent DNS rebinding. The nodes check the host too: see `rules.rs`.
 async fn check_host(mut request: Request, next: Next) -> Response {
     // HTTP/2 has the host in the address of the request, HTTP/1.1 in a header.
     let host = match request.uri().authority() {
@@ -104,7 +104,7 @@ async fn list(Shared(nodes): Shared<Nodes>) -> Response {
 }
 
 async fn order(nodes: Shared<Nodes>, Path((id, order)): Path<(u64, Order)>, headers: HeaderMap) -> Response {
-    // Without a question to this server, a page of another origin can only send forms and plain text.
+    // Require JSON: without a CORS preflight, a web page of another origin can only send forms and plain text.
     if headers.get(header::CONTENT_TYPE).is_none_or(|sent| sent != "application/json") {
         let what =
             "the request has no header `Content-Type: application/json`: it may come from another page";

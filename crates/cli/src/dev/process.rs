@@ -17,25 +17,25 @@ use crate::failure::Failure;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub(crate) enum State {
-    /// It runs.
+    /// The process is running.
     Running { pid: u32 },
-    /// It has got SIGSTOP, and does nothing until it gets SIGCONT.
+    /// The process received SIGSTOP, and does nothing until it receives SIGCONT.
     Paused { pid: u32 },
     /// There is no process.
     Ended,
 }
 
-/// What the user wants from the process.
+/// An action on the process of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Order {
-    /// End it without a warning, as `kill -9` does.
+    /// Kill the process at once, as `kill -9` does.
     Kill,
     Pause,
     Resume,
-    /// Start it again after its end.
+    /// Start the process again after it has exited.
     Start,
-    /// End it in order, because all nodes stop.
+    /// Shut the process down gracefully, because the whole cluster stops.
     #[serde(skip)]
     Stop,
 }
@@ -80,20 +80,20 @@ impl DevNode {
     /// Returns when the process does not run: it is paused, or it has ended.
     pub(crate) async fn rests(&self) {
         let mut state = self.state.clone();
-        // An error means that the whole program ends.
+        // The wait fails only while the whole program shuts down, so the error is ignored.
         let _ = state.wait_for(|state| !matches!(state, State::Running { .. })).await;
     }
 
-    /// Returns when the order is done.
+    /// Kills, pauses, resumes, starts or stops the process, and waits until that is done.
     pub(crate) async fn order(&self, order: Order) -> Result<(), String> {
         let (answer, done) = oneshot::channel();
-        // The task that takes the orders ends with the program.
+        // The send fails only while the program shuts down. Then `done` fails too and reports it.
         let _ = self.orders.send((order, answer)).await;
         done.await.unwrap_or_else(|_| Err("the cluster stops".to_owned()))
     }
 }
 
-/// Owns the process, so that no signal can reach another process that got its number.
+/// Owns the child process and sends all signals to it, so that no signal can reach another process that reuses its pid.
 struct Keeper {
     id: u64,
     settings: PathBuf,
@@ -104,7 +104,7 @@ struct Keeper {
 
 struct Running {
     child: Child,
-    /// A byte stops the node in order, the end of this pipe stops it at once. So no node outlives this program.
+    /// Writing a byte shuts the node down gracefully; closing the pipe stops it at once. So no node outlives this program.
     stdin: ChildStdin,
     pid: Pid,
 }
@@ -153,7 +153,7 @@ impl Keeper {
                 State::Ended
             }
             Order::Stop => {
-                // It may be paused. If it has just ended, it needs no order.
+                // Resume the process first, because it may be paused. Errors are ignored: it may have just exited.
                 let _ = kill_process(running.pid, Signal::CONT);
                 let _ = running.stdin.write_all(b"\n").await;
                 running.child.wait().await.map_err(failed)?;
@@ -171,7 +171,7 @@ impl Keeper {
         let cannot = |error: std::io::Error| format!("cannot start node {}: {error}", self.id);
         let mut command = Command::new(std::env::current_exe().map_err(cannot)?);
         command.args(["server", "--attached", "--config"]).arg(&self.settings).stdin(Stdio::piped());
-        // A node takes settings from the environment too. Here only those of the log and of traces count.
+        // Remove Quorate's variables from the environment of the node, except the settings for logging and tracing.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("QUORATE_") && !is_taken(&text) {
@@ -181,7 +181,7 @@ impl Keeper {
         if std::env::var_os(LOG_LEVEL).is_none() {
             command.env(LOG_LEVEL, DEFAULT_LEVEL);
         }
-        // In a group of its own the process does not get the Ctrl-C of the terminal: this program stops all nodes in order.
+        // In its own process group the node does not receive the terminal's Ctrl-C; this program shuts all nodes down gracefully instead.
         let mut child = command.process_group(0).spawn().map_err(cannot)?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let (Some(pid), Some(stdin)) = (pid, child.stdin.take()) else {

@@ -17,10 +17,10 @@ use crate::import::row::Row;
 
 /// The pause before a failed call is repeated.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The minimum time limit of a call. Without it the last call before the end of the patience could not even connect.
+/// The minimum timeout of a call. Without it, a call shortly before the import gives up would have no time even to connect.
 const CALL_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// The parts that all rows in flight share.
+/// The state that all requests of an import share: the client, the machine, the session id and the time of the last answer.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) client: Client,
@@ -33,26 +33,26 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Pulse {
     started: Instant,
-    /// Milliseconds after `started`.
+    /// The time of the last answer of the cluster, in milliseconds after `started`.
     last_answer_ms: AtomicU64,
     /// The import fails after this time without any answer.
     patience: Duration,
 }
 
 impl Session {
-    /// The line that creates the instance of a row. The cluster may forget the replies up to the sequence `acknowledged`.
+    /// The batch line that creates the instance of a row. The cluster may forget the replies up to the sequence `acknowledged`.
     pub(crate) fn creation(&self, row: &Row, acknowledged: u64) -> BatchLine {
         self.line(row, 2 * row.number - 1, acknowledged)
     }
 
-    /// The line with the proposal of a row. This takes the proposal out of the row.
+    /// The batch line with the proposal of a row. This takes the proposal out of the row.
     pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> BatchLine {
         let Propose { event, to, data, expect, force: _ } = std::mem::take(&mut row.propose);
         BatchLine { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
     }
 
-    /// Sends the lines of these rows until the cluster has answered all of them. An outcome is `None` if an earlier import sent the same line and the
-    /// cluster has forgotten the answer.
+    /// Sends the batch lines of `rows` until the cluster has answered all of them. An outcome is `None` if an earlier import
+    /// sent the same line and the cluster has forgotten the answer.
     pub(crate) async fn answer(
         &self,
         rows: &[Row],
@@ -119,13 +119,13 @@ impl Session {
     /// Repeats a call until the cluster has answered it. `None` if an earlier import sent the same request and the cluster has forgotten the answer.
     ///
     /// # Errors
-    /// If the cluster refuses the call, or if it has answered no row at all for as long as the patience lasts.
+    /// If the cluster refuses the call, or if it has answered no row at all within the timeout of the import.
     async fn insist<T, F>(&self, call: impl Fn(Client) -> F) -> Result<Option<T>, Failure>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
         loop {
-            // A call to a node that hangs must not last longer than the patience.
+            // A call to a node that hangs must not outlast the timeout of the whole import.
             let call_timeout = self.pulse.time_left().max(CALL_TIME_MIN);
             let error = match call(self.client.within(call_timeout)).await {
                 Ok(answer) => return Ok(Some(answer)),
@@ -138,7 +138,8 @@ impl Session {
         }
     }
 
-    /// Whether a request must be sent again after this error. False if the cluster has forgotten its answer. `line` is its place in the file.
+    /// Whether a request must be sent again after this error. False if the cluster has forgotten its answer. `line` is the
+    /// line in the imported file, for the error message.
     fn must_repeat(&self, error: ClientError, line: Option<u64>) -> Result<bool, Failure> {
         match &error {
             ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forgotten => {

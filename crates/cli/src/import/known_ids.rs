@@ -1,4 +1,4 @@
-//! The ids of the rows so far, within a memory limit.
+//! The set of instance ids that an import has seen so far, with a memory limit.
 
 use std::collections::HashSet;
 
@@ -7,8 +7,8 @@ use sha2::{Digest, Sha256};
 /// The maximum number of ids in memory. They take about 64 MiB.
 const IDS_LEN_MAX: usize = 2_000_000;
 
-/// A set of ids. If it reaches its limit, it forgets all ids at once, at a row that depends on the file alone. A forgotten id is created again, which
-/// changes nothing.
+/// The instance ids that an import has seen. At its size limit the set is cleared, always at the same row of a given file.
+/// The import then sends another creation for a forgotten id, which changes nothing.
 #[derive(Debug)]
 pub(crate) struct KnownIds {
     /// The first half of the SHA-256 of each id. Two ids with the same half are practically impossible.
@@ -41,12 +41,12 @@ impl KnownIds {
         self.ids.insert(short)
     }
 
-    /// Whether the set has forgotten ids, so that `len` is only a lower limit.
+    /// Whether the set has forgotten ids, so that `len` is only a lower bound.
     pub(crate) fn has_forgotten(&self) -> bool {
         self.forgotten
     }
 
-    /// The number of different ids, or a lower limit of it.
+    /// The number of different ids. It is only a lower bound if the set was cleared at its size limit.
     pub(crate) fn len(&self) -> u64 {
         if self.forgotten { self.len_max as u64 } else { self.ids.len() as u64 }
     }

@@ -35,14 +35,14 @@ use crate::stderr::{note, warn};
 
 /// An import fails after this time without any answer, unless the user chose another time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The number of attempts has no limit, because the patience limits the time.
+/// The retry policy of an import: unlimited attempts, because `--timeout` limits the time without an answer.
 const PATIENT: RetryPolicy = RetryPolicy {
     attempts_max: u32::MAX,
     delay_base: Duration::from_millis(20),
     delay_max: Duration::from_millis(500),
 };
 
-/// `import FILE --machine M`.
+/// Runs `import FILE --machine M`: checks all rows of the file, then proposes them.
 pub(crate) async fn import(
     context: &mut Context,
     common: &Common,
@@ -57,7 +57,7 @@ pub(crate) async fn import(
     if found.rows == 0 {
         warn(&format!("{} has no rows", source.path.display()));
     }
-    // From here on each call is repeated for as long as the patience lasts.
+    // From here on, a failed call is retried until the cluster has given no answer for `--timeout`.
     let patience = common.timeout(PATIENCE)?;
     let client = watched_client(common, PATIENT, patience)?;
     let session = Arc::new(Session {
@@ -105,7 +105,7 @@ pub(crate) async fn import(
     Ok(Exit::Ok)
 }
 
-/// The second pass. It fills in the report, also if it fails.
+/// The second pass over the file: proposes all rows. It fills in `report` even if it fails.
 async fn propose_all(
     arguments: &ImportArgs,
     source: &Source,

@@ -8,9 +8,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::output::number;
 use crate::stderr::{note, set_bar};
 
-/// The interval between two lines.
+/// The interval between two progress lines when stderr is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
-/// The number of checked rows between two updates.
+/// The number of checked rows between two updates of the progress display.
 const ROWS_PER_LOOK: u64 = 1024;
 
 /// The progress of an import.
@@ -23,7 +23,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Starts with the first pass over a file of this size.
+    /// Starts the progress display for the first pass, which checks a file of `file_bytes` bytes.
     pub(crate) fn check(file_bytes: u64) -> Progress {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(file_bytes);
@@ -34,7 +34,7 @@ impl Progress {
         Progress { bar, started: Instant::now(), told: Instant::now(), rows: 0 }
     }
 
-    /// A row was checked.
+    /// Updates the progress of the first pass: `row` rows and `bytes` bytes have been checked.
     pub(crate) fn checked(&mut self, row: u64, bytes: u64) {
         if !row.is_multiple_of(ROWS_PER_LOOK) {
             return;
@@ -49,7 +49,7 @@ impl Progress {
         }
     }
 
-    /// The first pass is over; the rows are proposed now.
+    /// Switches the progress display from checking the rows to proposing them.
     pub(crate) fn start(&mut self, rows: u64) {
         self.rows = rows;
         self.started = Instant::now();

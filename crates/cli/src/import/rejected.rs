@@ -56,21 +56,21 @@ pub(crate) struct RejectedRow {
     pub(crate) reason: Option<(&'static str, String)>,
 }
 
-/// The file. It is created with the first rejected row, or at once if the user chose the path.
+/// The CSV file of rejected rows. It is created with the first rejected row, or at once if the user chose the path.
 #[derive(Debug)]
 pub(crate) struct RejectedFile {
     path: PathBuf,
     columns: Vec<String>,
     writer: Option<csv::Writer<File>>,
-    /// Whether the user chose no path. Then the current directory is tried too.
+    /// Whether `--rejected` was not given. Then the current directory is the fallback if the default path cannot be written.
     is_default: bool,
-    /// The existing file.
+    /// The file of rejected rows from an earlier import, if there is one.
     known: Option<KnownRows>,
-    /// While there is an existing file: the path of the new file, and the path of the existing one, which it replaces at the end.
+    /// The paths of the new file of rejected rows and of the earlier import's file that it replaces at the end. `None` if nothing is replaced.
     replaces: Option<(PathBuf, PathBuf)>,
 }
 
-/// The rows of a file that an earlier import has written.
+/// A reader for the file of rejected rows that an earlier import wrote.
 #[derive(Debug)]
 struct KnownRows {
     reader: csv::Reader<File>,
@@ -78,7 +78,7 @@ struct KnownRows {
 }
 
 impl KnownRows {
-    /// `None` if there is no such file, or if it is not a regular file, as `/dev/stdout`.
+    /// Opens the rejected rows of an earlier import. `None` if `path` does not exist or is not a regular file (for example `/dev/stdout`).
     fn open(path: &Path) -> Option<KnownRows> {
         std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
         let mut known = KnownRows { reader: csv::Reader::from_path(path).ok()?, next: None };
@@ -92,8 +92,8 @@ impl KnownRows {
         self.next = found.then_some(row);
     }
 
-    /// The rejection of this row, if the file has it. The numbers must rise from call to call. A row with other cells belongs to another version of the imported
-    /// file.
+    /// The earlier rejection of row `number`, if there is one. `number` must rise from call to call. A rejection with
+    /// different cells is ignored: it belongs to another version of the imported file.
     fn take(&mut self, number: u64, line: u64, cells: &[String]) -> Option<StringRecord> {
         let number_of = |row: &StringRecord| row.get(0).and_then(|cell| cell.parse::<u64>().ok());
         while self.next.as_ref().is_some_and(|row| number_of(row).is_none_or(|known| known < number)) {
@@ -108,7 +108,7 @@ impl KnownRows {
 }
 
 impl RejectedFile {
-    /// At the path that the user chose, or next to the imported file.
+    /// Prepares the file of rejected rows: at the path `chosen`, or else next to the imported file.
     pub(crate) fn new(
         import: &Path,
         chosen: Option<PathBuf>,
@@ -141,7 +141,7 @@ impl RejectedFile {
         self.record(place.into_iter().chain(cells).chain([*code, detail.as_str()]))
     }
 
-    /// The import stopped after this number of rows. Copies the known rejections of all later rows.
+    /// For an import that stopped after `answered` rows: copies the rejections of all later rows from the file of the earlier import.
     pub(crate) fn keep_rest(&mut self, source: &Source, answered: u64) -> Result<(), Failure> {
         if self.writer.is_none() || self.known.is_none() {
             return Ok(());

@@ -12,14 +12,14 @@ use crate::output::{Output, number};
 /// The number of rows by their outcome.
 #[derive(Clone, Default, Debug, Serialize)]
 pub(crate) struct Counts {
-    /// Ids that this import created.
+    /// The number of instances that this import created.
     pub(crate) created: u64,
-    /// Ids that existed before.
+    /// The number of instances that existed before this import.
     pub(crate) existed: u64,
     pub(crate) committed: u64,
     pub(crate) ignored: u64,
     pub(crate) rejected: u64,
-    /// The rejected rows by their code.
+    /// The number of rejected rows for each rejection code.
     pub(crate) rejected_by_code: BTreeMap<String, u64>,
     /// The committed, ignored and rejected rows that an earlier import proposed. The cluster has repeated its answers.
     pub(crate) answered_before: u64,
@@ -52,7 +52,7 @@ pub(crate) struct DryReport {
     pub(crate) dry_run: bool,
     pub(crate) rows: u64,
     pub(crate) ids: u64,
-    /// False if there are more ids than `ids`.
+    /// False if the file has too many different ids to count; then `ids` is only a lower bound.
     pub(crate) ids_exact: bool,
     /// The number of rows with each event.
     pub(crate) events: BTreeMap<String, u64>,

@@ -1,4 +1,4 @@
-//! One row of an import: the instance, the proposal, and the place in the file.
+//! One row of an import: the instance, the proposal, and the position in the file.
 
 use quorate_api::proposal::Propose;
 use serde_json::{Map, Value};
@@ -14,7 +14,7 @@ pub(crate) struct Row {
     pub(crate) id: String,
     /// Whether the instance must still be created before the proposal. The second pass sets this.
     pub(crate) creates: bool,
-    /// The proposal.
+    /// The event or target state that the row proposes, with its data.
     pub(crate) propose: Propose,
     /// The cells of the row in the file, for the file of rejected rows.
     pub(crate) cells: Vec<String>,
@@ -33,7 +33,7 @@ impl Parts {
     /// Checks the cells. Returns the id and the proposal.
     ///
     /// # Errors
-    /// The fault, as a message.
+    /// A message that says why the row is invalid.
     pub(crate) fn check(self) -> Result<(String, Propose), String> {
         quorate_machine::check_id(&self.id).map_err(|why| format!("`id`: {why}"))?;
         let (name, column) = match (self.event.is_empty(), self.to.is_empty()) {
@@ -48,7 +48,7 @@ impl Parts {
         };
         quorate_machine::check_name(name).map_err(|why| format!("`{column}`: {why}"))?;
         let data = (!self.data.is_empty()).then_some(self.data);
-        // A byte takes at most six in JSON. So short texts always fit, and need not be written here.
+        // JSON escaping turns one byte into at most six. If the data fits even then, it need not be serialized to check its size.
         let most = |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
         let most = data.iter().flatten().map(most).sum::<Option<usize>>();
         if let Some(data) = &data

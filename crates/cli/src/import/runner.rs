@@ -1,5 +1,5 @@
-//! The second pass proposes the rows: those of one id one after the other, those of many ids at the same time. The window limits how far the file is
-//! read ahead.
+//! The second pass of an import proposes the rows: rows with the same id one after the other, rows with different ids
+//! concurrently. `Window` limits how far the file is read ahead.
 //!
 //! ```text
 //!  file ──▶ Runner ─┬─ id a: row 1 in flight, rows 4, 9 wait   ─┬─▶ one batch
@@ -32,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 2 << 20;
 /// The interval between two updates of the progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// The state of the second pass.
+/// The state of the second pass of an import, which proposes the rows.
 pub(crate) struct Runner<'a> {
     session: Arc<Session>,
     /// The commit index at the start of the import. Rows with a log index up to this one were answered in an earlier import.
@@ -42,7 +42,7 @@ pub(crate) struct Runner<'a> {
     rejected: &'a mut RejectedFile,
     window: Window<RejectedRow>,
     known: KnownIds,
-    /// The ids with a row that is ready or in flight, and their later rows. Invariant: at most `inflight_max`.
+    /// For each id that has a row ready or in flight: the later rows of that id, which wait. Invariant: at most `inflight_max` ids.
     lanes: HashMap<String, VecDeque<Row>>,
     /// The rows for the next batch: at most one of each id.
     ready: VecDeque<Row>,
@@ -107,7 +107,7 @@ impl<'a> Runner<'a> {
         self.window.frontier()
     }
 
-    /// A row was read.
+    /// Queues a row that was read from the file: for the next batch, or behind the earlier rows with the same id.
     fn admit(&mut self, mut row: Row) {
         self.window.admit(row.weight());
         row.creates = self.known.insert(&row.id);
@@ -122,8 +122,8 @@ impl<'a> Runner<'a> {
 
     /// Sends the ready rows in batches.
     fn start(&mut self) {
-        // There are at least two batches, so that the cluster works on one while this program prepares the other. A batch waits for a free place
-        // and grows meanwhile: few large batches cost less than many small ones.
+        // At least two batches can be in flight, so that the cluster works on one while this program prepares the other. A
+        // batch waits for a free slot and grows meanwhile: few large batches cost less than many small ones.
         let len_max = self.inflight_max.div_ceil(2).min(BATCH_LEN_MAX);
         let acknowledged = self.window.acknowledged();
         while !self.ready.is_empty() && self.running.len() < self.inflight_max.div_ceil(len_max) {
@@ -145,7 +145,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// The request of a row was answered: the next request of its id is ready.
+    /// Records the outcome of a row's request, and queues the next request for the same instance.
     fn settle(&mut self, mut row: Row, outcome: Option<LineOutcome>) -> Result<(), Failure> {
         let lane = self.lanes.get_mut(&row.id).expect("each row in flight has a lane");
         let is_refused =

@@ -13,12 +13,12 @@ use crate::import::source::Source;
 /// The maximum number of different events, and of different target states, that are counted. Rows with other names are left out.
 const NAMES_MAX: usize = 1000;
 
-/// The result of the first pass.
+/// The result of the first pass of an import, which checks and counts the rows.
 #[derive(Debug)]
 pub(crate) struct Scan {
     /// The number of rows.
     pub(crate) rows: u64,
-    /// The number of different ids, or a lower limit of it if `ids_exact` is false.
+    /// The number of different ids, or a lower bound if `ids_exact` is false.
     pub(crate) ids: u64,
     pub(crate) ids_exact: bool,
     /// The number of rows with each event, and with each target state.
@@ -52,7 +52,7 @@ pub(crate) fn scan(source: &Source, machine: &str, progress: &mut Progress) -> R
         found.ids_exact = false;
     }
     let mut hash = rows.into_hash();
-    // A name has no zero byte, so the boundary between the file and the name is unambiguous.
+    // The zero byte separates the file from the machine name in the hash. This is unambiguous, because a name has no zero byte.
     hash.update([0]);
     hash.update(machine.as_bytes());
     let digest = hash.finalize();

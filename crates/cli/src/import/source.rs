@@ -15,9 +15,9 @@ use sha2::{Digest, Sha256};
 use crate::failure::Failure;
 use crate::import::row::{Parts, Row};
 
-/// The maximum size of a row, in bytes. After an unclosed quote, the rest of the file would be one cell.
+/// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the file into one cell.
 pub(crate) const ROW_BYTES_MAX: u64 = 1024 * 1024;
-/// The first size of the buffer for a row, in bytes.
+/// The initial capacity of the buffer for a row, in bytes.
 const ROW_BYTES_ORDINARY: usize = 256;
 /// The size of a read from the file, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -166,7 +166,7 @@ impl Read for Metered {
     }
 }
 
-/// The line, the cells by column, and the cells in the order of the file.
+/// A row that was read: its line number, its cells by column, and its cells in the order of the file. `None` at the end of the file.
 type Found = Option<(u64, Parts, Vec<String>)>;
 
 fn header(path: &Path, csv: &mut csv::Reader<Metered>) -> Result<Vec<String>, Failure> {
@@ -214,7 +214,7 @@ fn next_csv(path: &Path, csv: &mut csv::Reader<Metered>, columns: &[String]) -> 
     Ok(Some((line, parts, cells)))
 }
 
-/// The next record with its first line. Blank lines are skipped.
+/// The next CSV record and the number of its first line. Blank lines are skipped.
 fn cells(
     path: &Path,
     csv: &mut csv::Reader<Metered>,

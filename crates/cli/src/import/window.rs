@@ -11,7 +11,7 @@ const WINDOW_ROWS_MAX: usize = 24_576;
 /// those of these rows and of the window must stay below the 262,144 replies that a session keeps.
 const KEPT_ROWS: u64 = 100_000;
 
-/// See the comment of this file. `T` is a row for the file of rejected rows.
+/// The rows of an import from the first unanswered row to the last row that was read. `T` is a row for the file of rejected rows.
 #[derive(Debug)]
 pub(crate) struct Window<T> {
     /// All rows up to this number are answered.
@@ -23,7 +23,7 @@ pub(crate) struct Window<T> {
 #[derive(Debug)]
 struct Slot<T> {
     bytes: usize,
-    /// `None` while the row has no answer; then the rejected row, if it was rejected.
+    /// `None` while the row has no answer. Afterwards the inner option holds the entry for the file of rejected rows, if there is one.
     answered: Option<Option<T>>,
 }
 
@@ -65,7 +65,7 @@ impl<T> Window<T> {
         self.frontier
     }
 
-    /// The cluster may forget the replies up to this sequence. Each row has two sequences.
+    /// The cluster may forget the replies up to this sequence. Each row uses two sequences: for its creation and its proposal.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.frontier.saturating_sub(KEPT_ROWS) * 2
     }

@@ -94,7 +94,7 @@ fn a_file_is_never_overwritten_by_mistake_and_a_damaged_one_is_named() {
     let create = ["backup", "create", "--file", &file];
     dev.run(&create).check(1, &["err:a.backup exists already", "err:--overwrite"]);
     assert_eq!(std::fs::read(&file).expect("a file"), b"mine");
-    // The rest of an interrupted call does not disturb.
+    // A `.part` file that an interrupted backup left behind does not affect the next backup.
     write(dir.path(), "a.backup.part", "x".repeat(100_000));
     let made = dev.run(&[&create[..], &["--overwrite", "-o", "json"]].concat()).json();
     assert!(!dir.path().join("a.backup.part").exists(), "the file has its name");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::cli::{Run, program};
 
-/// The time limit of every wait. It only ends a test that hangs.
+/// The timeout of every wait. It is long, because its only purpose is to end a test that hangs.
 pub(crate) const BOUND: Duration = Duration::from_secs(180);
 
 /// A running `quorate dev`. Killed when dropped.
@@ -15,7 +15,7 @@ pub(crate) struct Dev {
     child: Child,
     /// The addresses for clients, separated by commas.
     pub(crate) endpoints: String,
-    /// The address of its page.
+    /// The URL of the web console.
     pub(crate) console: String,
 }
 
@@ -25,7 +25,7 @@ impl Dev {
         Dev::start_with(nodes, data_dir, &[])
     }
 
-    /// The same with more flags.
+    /// Starts `quorate dev` with the additional flags `more`, and waits until the cluster is ready.
     pub(crate) fn start_with(nodes: u64, data_dir: &Path, more: &[&str]) -> Dev {
         let nodes = nodes.to_string();
         let data_dir = data_dir.to_string_lossy();
@@ -53,7 +53,8 @@ impl Dev {
         Run::of(&output)
     }
 
-    /// Waits until the feature level has risen, which is an entry too, and all nodes have applied all entries. After an acknowledged write, one of the nodes may still lack it.
+    /// Waits until all nodes have applied all entries, including the entry that raises the feature level. Right after an
+    /// acknowledged write, a follower may still lack it.
     pub(crate) fn settle(&self) {
         let begin = Instant::now();
         loop {
@@ -71,7 +72,7 @@ impl Dev {
         }
     }
 
-    /// The program with the addresses of this cluster.
+    /// The command that runs `quorate` with `arguments` against this cluster.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = program(arguments);
         command.env("QUORATE_ENDPOINTS", &self.endpoints);

@@ -1,4 +1,4 @@
-//! The files in `deploy/` that run nodes: the program takes their flags, settings and requests.
+//! Checks that the program accepts the flags, settings and health probes of the deployment files in `deploy/`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -58,7 +58,7 @@ fn objects() -> Vec<Yaml> {
     YamlLoader::load_from_str(&file("kubernetes/quorate.yaml")).expect("it is YAML")
 }
 
-/// The specification of an object.
+/// The `spec` of the Kubernetes object with the given kind and name.
 fn spec<'a>(objects: &'a [Yaml], kind: &str, name: &str) -> &'a Yaml {
     let is_it = |one: &&Yaml| text(&one["kind"]) == kind && text(&one["metadata"]["name"]) == name;
     &objects.iter().find(is_it).unwrap_or_else(|| panic!("there is no {kind} {name}"))["spec"]
@@ -81,7 +81,7 @@ fn each_pod_starts_the_node_that_its_secret_names() {
     let objects = objects();
     let set = spec(&objects, "StatefulSet", "quorate");
     let (pod, peers) = (&set["template"]["spec"], text(&set["serviceName"]));
-    // A node is ready only after it has found the others.
+    // A node is ready only after it has reached its peers. So the pods must start in parallel and have DNS names before they are ready.
     let service = spec(&objects, "Service", peers);
     assert_eq!(service["publishNotReadyAddresses"].as_bool(), Some(true));
     assert_eq!(text(&set["podManagementPolicy"]), "Parallel");
@@ -110,7 +110,7 @@ fn each_pod_starts_the_node_that_its_secret_names() {
     }
 }
 
-/// Kubernetes shows no certificate, and asks for the address of the pod.
+/// Kubernetes probes present no client certificate, and use the IP address of the pod as the host.
 #[test]
 fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -137,7 +137,7 @@ fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image
     let check: Vec<String> = serde_json::from_str(&format!("[{check}")).expect("a list of arguments");
     let check = [&["--certs", &own][..], &check.iter().map(String::as_str).collect::<Vec<_>>()].concat();
     server.run(&check).check(0, &["out:n1"]);
-    // The image holds the program that docs/tracing.md calls the one for releases.
+    // The Dockerfile must use the build command that docs/tracing.md gives for releases.
     let page = include_str!("../../../../docs/tracing.md");
     let build =
         page.lines().find(|line| line.starts_with("cargo build ")).and_then(|line| line.split_once("  "));

@@ -1,4 +1,4 @@
-//! `quorate dev` and its page: it kills and starts the nodes, and obeys only its own user.
+//! Tests of `quorate dev` and its web console, which kills and starts nodes and refuses requests from other web sites.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::cli::{program, quorate};
 use crate::cluster::{BOUND, Dev};
 
-/// A cluster with its page.
+/// Starts a `dev` cluster of three nodes. Returns it with the address of its web console.
 fn start(dir: &std::path::Path) -> (Dev, String) {
     let dev = Dev::start(3, dir);
     let page = dev.console.strip_prefix("http://").expect("an address").to_owned();
@@ -63,7 +63,7 @@ fn the_page_kills_and_starts_nodes_and_passes_requests_to_one_that_runs() {
     dev.run(&["--timeout", "1m", "propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
 }
 
-/// A page of another origin could kill nodes: it can send `text/plain; application/json` without asking.
+/// Regression test: a web page of another origin could kill nodes. The content type `text/plain; application/json` needs no CORS preflight.
 #[test]
 fn other_pages_cannot_kill_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -81,7 +81,7 @@ fn other_pages_cannot_kill_nodes() {
     assert_eq!(states(&page, &host), ["running"; 3]);
 }
 
-/// The second one wrote its ports into the settings of the first one. Nodes that were started again later did not find the others.
+/// Regression test: a second `quorate dev` wrote its ports into the settings of the running cluster. Restarted nodes then did not find their peers.
 #[test]
 fn a_second_cluster_in_the_same_folder_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -94,14 +94,14 @@ fn a_second_cluster_in_the_same_folder_changes_nothing() {
     assert_eq!(settings(), before);
 }
 
-/// No node outlives the program, and a new one continues at once.
+/// If `quorate dev` is killed, its nodes exit too, and a new `quorate dev` can use the same data at once.
 #[test]
 fn a_killed_cluster_starts_again_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let (dev, page) = start(dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &[]);
     let host = format!("Host: {page}\r\n{JSON}");
-    // A paused process reads no signal but SIGKILL and SIGCONT.
+    // A paused node must exit too, although it reacts to no signal except SIGKILL and SIGCONT.
     assert_eq!(ask(&page, "POST", "/dev/nodes/2/pause", &host).0, 200);
     dev.end("-KILL");
     let (dev, _) = start(dir.path());
@@ -113,7 +113,7 @@ fn a_killed_cluster_starts_again_at_once() {
     assert_eq!(status.code(), Some(1), "a node without its program ends at once");
 }
 
-/// A process may end without an order of the page, which then must show the button that starts it.
+/// If a node is killed from outside, the web console must show it as ended and be able to restart it.
 #[test]
 fn the_page_notices_a_process_that_was_killed_elsewhere() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -128,7 +128,7 @@ fn the_page_notices_a_process_that_was_killed_elsewhere() {
     assert_eq!(ask(&page, "POST", "/dev/nodes/2/start", &format!("{host}{JSON}")).0, 200);
 }
 
-/// A reader of changes must not wait for a node that is paused. And a paused node must not keep the cluster from its end.
+/// Pausing a node must end the watch streams that it serves through the console, and must not block the shutdown of the cluster.
 #[test]
 fn a_paused_node_holds_neither_its_readers_nor_the_end_of_the_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -149,7 +149,7 @@ fn a_paused_node_holds_neither_its_readers_nor_the_end_of_the_cluster() {
     assert_eq!(dev.end("-TERM"), Some(0));
 }
 
-/// A wrong command created the folder of the data.
+/// Regression test: `quorate dev` with an invalid port failed, but created the data folder.
 #[test]
 fn a_wrong_port_leaves_no_folder() {
     let dir = tempfile::tempdir().expect("a directory");

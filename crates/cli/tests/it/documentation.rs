@@ -7,7 +7,7 @@ use crate::cli::{Run, quorate};
 use crate::cluster::Dev;
 use crate::recover::Server;
 
-/// A command on a page, and its output there.
+/// A command in the documentation, and the output that the documentation shows for it.
 struct Example {
     command: String,
     said: String,
@@ -18,7 +18,7 @@ fn page(name: &str) -> String {
     std::fs::read_to_string(path).expect("the page is part of the project")
 }
 
-/// The commands of all console blocks. If the line before another block is a file name, this writes the block to that file.
+/// The commands in the `console` blocks of a document. Any other code block that follows a file name is written to that file in `dir`.
 fn examples(name: &str, dir: &Path) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut block: Option<(String, String)> = None;
@@ -85,7 +85,7 @@ fn masked(text: &str) -> String {
     lines.join("\n")
 }
 
-/// A word of JSON without times and log indices.
+/// Replaces the timestamps and log indices in a piece of JSON by `#`.
 fn without_numbers_of_json(word: &str) -> String {
     let mut word = word.to_owned();
     for name in ["\"created_ms\":", "\"since_ms\":", "\"changed_ms\":", "\"index\":"] {
@@ -132,7 +132,7 @@ fn the_page_shows_what_the_program_says() {
         .check(0, &["out:this node in cluster.members", "out:./node-1"]);
 }
 
-/// The recipes need no cluster, so a reader can try them at once.
+/// The examples in docs/recipes.md must give the output that the document shows, without a cluster.
 #[test]
 fn every_recipe_does_what_the_page_shows() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -141,13 +141,13 @@ fn every_recipe_does_what_the_page_shows() {
     run(examples, dir.path(), "");
 }
 
-/// T22: an operator who has lost a quorum follows this page for the first time, so every command must work.
+/// T22: every command in docs/lost-quorum.md must work, because an operator first uses that document in an emergency.
 #[test]
 fn the_page_of_a_lost_quorum_leads_to_a_cluster_that_serves() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(5, dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    // On the page the remaining nodes have all entries.
+    // The document assumes that the surviving nodes have all entries.
     dev.settle();
     dev.end("-INT");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::cli::{quorate, write};
 use crate::cluster::Dev;
 
-/// A file of the sample: a part of a real incident log (CSV with CRLF), and the expected counts.
+/// The path of a sample file in `e2e/data`. The sample is a part of a real incident log (CSV with CRLF), with the expected counts.
 fn sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../e2e/data").join(name)
 }
@@ -22,7 +22,7 @@ fn expected() -> Value {
     serde_json::from_str(&sample_text("incidents-sample-expected.json")).expect("JSON")
 }
 
-/// A cluster with the machine of the sample.
+/// Starts a cluster and applies the machine `incident`, which the sample data uses.
 fn with_incident(nodes: u64, dir: &Path) -> Dev {
     let dev = Dev::start(nodes, dir);
     dev.run(&["apply", &sample("incident.toml").to_string_lossy()]).check(0, &["out:incident"]);
@@ -32,7 +32,7 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
 /// Imports and returns the counts.
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
-    // Q18: a successful import showed the message that there was no answer.
+    // Regression test: a successful import showed the message that there was no answer (Q18).
     assert!(!run.stderr.contains("waiting") && !run.stderr.contains("no answer"), "{run:#?}");
     run.check(0, &[]).json()
 }
@@ -85,7 +85,7 @@ fn the_sample_gives_its_figures_and_a_second_import_the_same_and_changes_nothing
 
     let second = import(&dev, &file, "incident");
     assert_eq!(figures(&second), figures(&first));
-    // Q18: a second import reported the ids of the first one as created.
+    // Regression test: a second import reported the ids of the first one as created (Q18).
     assert_eq!([&first["existed"], &second["created"]], [&json!(0), &json!(0)]);
     assert_eq!(second["existed"], first["created"], "{second:#}");
     assert_eq!(
@@ -110,7 +110,7 @@ fn an_import_that_was_cut_off_continues_and_gives_the_same_figures() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("the program runs");
-    // Wait until the import has created some instances. Without patience it may fail early, if the leader changes.
+    // Wait until the import has created some instances. With its timeout of 1 ms it may fail early, if the leader changes.
     while import_child.try_wait().expect("it can be asked").is_none() {
         let count = dev.run(&["count", "incident", "-o", "json"]).check(0, &[]).json();
         if count["total"].as_u64().is_some_and(|total| total >= 20) {
@@ -241,7 +241,7 @@ fn a_dry_run_counts_and_proposes_nothing() {
     dev.run(&["import", &file, "--machine", "lifecicle", "--dry-run"]).check(5, &["err:did you mean"]);
 }
 
-/// A second import replaced the file of rejected rows, and lost the rejections that the cluster had forgotten.
+/// Regression test: a second import replaced the file of rejected rows, and lost the rejections that the cluster had forgotten.
 #[test]
 fn the_rejections_that_the_cluster_has_forgotten_stay_in_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -251,7 +251,7 @@ fn the_rejections_that_the_cluster_has_forgotten_stay_in_the_file() {
     let rejected = || std::fs::read_to_string(format!("{file}.rejected.csv")).expect("it was written");
     let first = rejected();
     assert_eq!(first.lines().count(), 3, "{first}");
-    // The replies to the first two rows are forgotten, as after 100,000 further rows.
+    // Make the cluster forget the replies to the first two rows, as it would after 100,000 further rows.
     let address = dev.endpoints.trim_start_matches("http://");
     let session = report["session"].as_str().expect("its session");
     let mut stream = TcpStream::connect(address).expect("the node listens");
@@ -268,7 +268,7 @@ fn the_rejections_that_the_cluster_has_forgotten_stay_in_the_file() {
     assert_eq!(rejected(), first);
 }
 
-/// An import into the wrong machine warned that each row would be rejected, and went on.
+/// Regression test: an import into the wrong machine warned that each row would be rejected, but proposed the rows anyway.
 #[test]
 fn an_import_into_a_machine_that_knows_no_row_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");

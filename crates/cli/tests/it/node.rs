@@ -41,7 +41,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     let second = ["server", "--config", &file, "--listen-api", "127.0.0.1:0"];
     quorate(&second).check(1, &[&format!("err:{data}"), "err:in use"]);
 
-    // These signals do not end the server.
+    // SIGHUP and SIGUSR1 do not stop the server.
     let id = child.id().to_string();
     for (signal, words) in [("-HUP", "reads its settings only when it starts"), ("-USR1", "node 1 is leader")]
     {
@@ -126,7 +126,7 @@ fn the_level_of_the_log_changes_while_the_server_runs_and_lines_of_a_request_nam
     assert_eq!((&line["level"], &line["spans"][0]["trace_id"]), (&"DEBUG".into(), &trace.into()), "{line}");
 }
 
-/// Q12: 128 requests that announced a body and sent no bytes blocked all writes of a node.
+/// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a node (Q12).
 #[test]
 fn requests_without_their_bodies_block_no_write() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -147,7 +147,7 @@ fn requests_without_their_bodies_block_no_write() {
     drop(announced);
 }
 
-/// Q13: without a quorum a command needed a minute to fail, and gave no reason.
+/// Regression test: without a quorum a command needed a minute to fail, and gave no reason (Q13).
 #[test]
 fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -165,7 +165,7 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
     ];
     run.check(6, &words);
     server.run(&["--timeout", "3s", "get", "lifecycle/a"]).check(6, &["err:no quorum answered in time"]);
-    // No leader took these changes, but their outcome was "unknown".
+    // Regression test: changes of the cluster that no leader had accepted were reported with the outcome "unknown".
     for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
         let run = server.run(&[&["--timeout", "1s", "cluster"], change].concat());
         run.check(6, &["err:no leader is known: nothing was changed"]);
@@ -178,7 +178,7 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
     server.run(&["why"]).check(6, &words);
 }
 
-/// An operator sends this archive to strangers.
+/// The archive of `debug zip` must contain no secret, because operators attach it to bug reports.
 #[test]
 fn the_archive_for_a_report_names_missing_nodes_and_has_no_secret() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -253,14 +253,14 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     dev.run(&["cluster", "remove", "4"]).check(0, &["out:n4 is removed"]);
     dev.run(&["cluster", "remove", "4"]).check(3, &["err:no member"]);
     dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"]).check(3, &["err:never reused", "err:5"]);
-    // Q08
+    // Regression test: `cluster add` accepted a node id so large that the log could not be opened again (Q08).
     for id in ["18446744073709551615", "9007199254740993", "9007199254740992"] {
         dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(3, &["err:id"]);
     }
     let words =
         ["out:n5", "err:node 5 must understand feature level 4", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
-    // Without the id this node looked like another one at the same address, and the message said to remove node 5.
+    // Regression test: if node 5 was added with `cluster add` and then started without `--id`, the hint only said to remove node 5.
     let data = dir.path().join("added").to_string_lossy().into_owned();
     let added = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
     for _ in 0..2 {
@@ -295,8 +295,8 @@ fn server_says(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
     (child, told)
 }
 
-/// Q15: the cluster had added a node, and the node died before it had any data. All later starts were refused. Q19: a joined node did not start without
-/// `--join`.
+/// Regression test: the cluster had added a node, and the node died before it had any data (Q15). All later starts were
+/// refused. A joined node did not start without `--join` (Q19).
 #[test]
 fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -335,7 +335,7 @@ fn a_node_that_was_joining_begins_no_cluster_of_its_own() {
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     let arguments = [&["server", "--data-dir", &data], &listens[..]].concat();
     quorate(&arguments).check(1, &["err:was joining a cluster", "err:--join"]);
-    // With a list of members, --join is refused too. So the message must name the list.
+    // With `cluster.members` set, `--join` would be refused too. So the hint must say to remove that setting.
     let members = ["--set", "cluster.members=1=127.0.0.1:1,2=127.0.0.1:2"];
     quorate(&[&arguments[..], &members].concat()).check(2, &["err:remove cluster.members"]);
 }

@@ -60,7 +60,7 @@ fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
             "--data: n[1]: the number",
         ),
         (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': it has 0 bytes"),
-        // A user read that a header cannot be sent, and had never heard of a header.
+        // Regression test: the error for an invalid `--key` named an HTTP header instead of the flag.
         (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': it contains 'ö'"),
         (&["get", "über/b"], "only ASCII letters"),
         (&["machines", "-o", "xml"], "table"),
@@ -80,7 +80,7 @@ fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
     }
 }
 
-/// With the variables, the usage line showed `--endpoint <URL,...>`, as if it were required.
+/// Regression test: with `QUORATE_ENDPOINTS` set, the usage line showed `--endpoint <URL,...>` as if it were required.
 #[test]
 fn the_usage_line_does_not_name_flags_that_the_environment_sets() {
     let run = |arguments: &[&str], timeout: &str| {
@@ -162,7 +162,7 @@ fn without_a_listener_it_ends_with_6_and_says_what_to_do() {
         let arguments = [&["--endpoint", &address], verb].concat();
         let run = quorate(&arguments);
         run.check(6, &[&told, "err:is `quorate dev`", "err:QUORATE_ENDPOINTS"]);
-        // "gives up after 10s" stood there just before the command gave up.
+        // Regression test: the command printed "gives up after 10s" and then gave up at once.
         assert!(!run.stderr.contains("gives up after"), "{run:#?}");
     }
 }
@@ -175,7 +175,7 @@ fn the_first_calls_of_an_import_are_repeated_as_long_as_patience_lasts() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
     let arguments = ["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout"];
-    // An import waited for a minute without a word.
+    // Regression test: an import waited for a minute without any message.
     let waiting = "err:waiting: no node answers: no listener at";
     for (patience, words) in [("10ms", "err:no answer for"), ("4", waiting), ("4s", "err:see --timeout")] {
         quorate(&[&arguments[..], &[patience]].concat()).check(6, &[words, "err:no listener"]);
@@ -204,7 +204,7 @@ fn hanging_node() -> (String, Arc<Mutex<Vec<String>>>) {
     (address, requests)
 }
 
-/// `import` with a patience of 5 s ended after 20 s: each call to a node that hung had its own time limit of 12 s.
+/// Regression test: `import` with a timeout of 5 s ended after 20 s, because each call to a hanging node had its own timeout of 12 s.
 #[test]
 fn a_call_of_an_import_does_not_last_longer_than_the_patience() {
     let (address, _) = hanging_node();
@@ -217,7 +217,7 @@ fn a_call_of_an_import_does_not_last_longer_than_the_patience() {
     assert!(within <= 1_000, "{run:#?}");
 }
 
-/// `list --timeout 2s` took 4 s: after the timeout it asked for the definition of the machine, to suggest another state.
+/// Regression test: `list --timeout 2s` took 4 s: after the timeout it asked for the definition of the machine, to suggest another state.
 #[test]
 fn a_list_without_an_answer_sends_no_further_request() {
     let (address, requests) = hanging_node();
@@ -229,7 +229,7 @@ fn a_list_without_an_answer_sends_no_further_request() {
     assert!(requests.iter().all(|line| line.contains("/instances?")), "{requests:#?}");
 }
 
-/// Q13: for a minute a command without an answer gave no reason.
+/// Regression test: a command waited a minute for an answer without printing the reason (Q13).
 #[test]
 fn a_command_that_waits_gives_the_reason_and_ends_in_its_time() {
     // A node that hangs: it accepts connections and never answers.
@@ -270,7 +270,7 @@ fn colours_are_for_terminals_only() {
     assert!(!run.stderr.contains('\u{1b}'), "{run:#?}");
 }
 
-/// Q21: there was no warning if every user could change the data folder.
+/// Regression test: there was no warning if every user could change the data folder (Q21).
 #[cfg(unix)]
 #[test]
 fn a_data_folder_that_others_can_change_is_told() {

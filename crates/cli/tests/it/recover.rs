@@ -45,7 +45,7 @@ impl Server {
         quorate(&[&at[..], arguments].concat())
     }
 
-    /// The first further line on stderr for which `holds` is true.
+    /// Waits for the next line on the server's stderr for which `holds` is true.
     pub(crate) fn until(&self, holds: impl Fn(&str) -> bool) -> String {
         until(&self.lines, holds)
     }
@@ -95,7 +95,7 @@ fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_
     }
     let (n1, n2, n3, new) = (at("data/n1"), at("data/n2"), at("data/n3"), at("new"));
     quorate(&["recover", &n1]).check(1, &["err:in use", "out:unusable"]);
-    // Node 1 may lack an acknowledged write. After this it has all of them.
+    // Node 1 may still lack an acknowledged write, so wait until all nodes have applied all entries.
     dev.settle();
     dev.end("-INT");
 
@@ -114,7 +114,7 @@ fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_
     assert_eq!(again.check(0, &[]).stdout, made.stdout, "the same call again changes nothing");
     quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old]).check(1, &["err:GIVEN-UP"]);
     quorate(&["recover", &n1]).check(0, &["out:given up", "err:given up already"]);
-    // No node starts with the old folder.
+    // After the recovery, a node refuses to start with the old data folder.
     let zombie = ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];
     quorate(&zombie).check(1, &["err:was given up", "err:--join"]);
 
@@ -141,7 +141,7 @@ fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_
     first.run(&["create", "lifecycle/d"]).check(0, &["out:Init"]);
 }
 
-/// The command makes no new cluster without the right id of the lost one, or in an existing folder.
+/// Checks that `recover` refuses invalid input, such as the wrong cluster id, an existing target folder or damaged data.
 fn refused(survivor: &str, new: &str, old: &str) {
     let other = "00000000000000000000000000000000";
     quorate(&["recover", survivor, "--into", new]).check(2, &["err:--give-up"]);
@@ -168,7 +168,7 @@ fn refused(survivor: &str, new: &str, old: &str) {
     assert!(!Path::new(new).exists(), "nothing was made");
 }
 
-/// A node of the old cluster starts again. It has the address of the new cluster's first node among its members.
+/// Restarts a node of the old cluster with the address of the new cluster's first node as a peer, and checks that it is refused.
 fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
     let settings = write(
         dir,
@@ -186,5 +186,5 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
     assert_eq!(told.matches(" address=").count(), 1, "and whoever called: {told}");
 }
 
-/// More lines than a node writes within a test.
+/// The capacity of the queue of stderr lines: more than a node writes during a test.
 const LINES_MAX: usize = 10_000;

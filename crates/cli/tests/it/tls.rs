@@ -44,7 +44,7 @@ fn a_node_with_certificates_answers_only_clients_that_show_a_valid_one() {
         .check(1, &["err:clients that show a certificate", "err:quorate cert client"]);
     server.run(&["get", "lifecycle/a"]).check(2, &["err:this node speaks TLS", "err:https://"]);
 
-    // A client that never ends its TLS handshake gets no connection for long.
+    // The node disconnects a client that never finishes its TLS handshake.
     let mut slow = TcpStream::connect(server.address()).expect("the node listens");
     slow.write_all(&[0x16, 3, 1]).expect("the node reads");
     assert_eq!(slow.read(&mut [0; 64]).unwrap_or(0), 0, "the node closes the connection");

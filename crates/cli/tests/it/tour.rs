@@ -86,12 +86,12 @@ fn a_key_gets_its_first_answer_again_and_no_second_transition() {
     let second = dev.run(&propose);
     assert_eq!(first.check(0, &[]).json(), second.check(0, &[]).json());
     dev.run(&["propose", "lifecycle/k", "stop", "--key", "once"]).check(4, &["err:key"]);
-    // The hint named `quorate get lifecycle/other`, which did not exist.
+    // Regression test: the hint for a reused key suggested `quorate get` for an instance that did not exist.
     dev.run(&["create", "lifecycle/other", "--key", "once"]).check(4, &["err:choose a new key"]);
     assert_eq!(dev.run(&["get", "lifecycle/k", "-o", "json"]).json()["revision"], 2);
 }
 
-/// The hint after an unknown event listed the events of the newest version, which this instance does not have.
+/// Regression test: the hint for an unknown event listed the events of the newest definition, not those of the instance's version.
 #[test]
 fn the_hint_after_an_unknown_event_names_those_of_the_instance() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -156,7 +156,7 @@ fn ids_may_hold_anything_but_control_characters() {
     dev.run(&["list", "lifecycle", "--limit", "2"]).check(0, &["err:there are more"]);
 }
 
-/// Q17: escape sequences in texts from users reached the terminal of an operator.
+/// Regression test: escape sequences in texts from users reached the terminal of an operator (Q17).
 #[test]
 fn texts_of_users_are_shown_and_not_acted_on() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -254,7 +254,7 @@ fn the_first_screen_tells_nodes_leader_data_and_what_to_paste() {
     let id = child.id().to_string();
     assert!(Command::new("kill").args(["-INT", &id]).status().expect("kill runs").success());
     let output = child.wait_with_output().expect("the child ends");
-    // Ctrl-C had no visible effect for two seconds.
+    // Regression test: Ctrl-C had no visible effect for two seconds.
     assert!(String::from_utf8_lossy(&output.stderr).contains("stopping"), "{output:?}");
     let screen = screen.join("\n");
     for word in [

@@ -1,4 +1,4 @@
-//! The circuit breaker. The tests set the time.
+//! Tests of the circuit breaker, with a simulated clock.
 
 use std::time::Duration;
 

@@ -33,9 +33,9 @@ fn client_of(addresses: &[SocketAddr]) -> Client {
     Client::new(config_of(addresses)).expect("endpoints are given")
 }
 
-/// The time limit if an answer is expected. It only ends a test that hangs.
+/// The timeout when an answer is expected. It is long, because its only purpose is to end a test that hangs.
 const BOUND: Duration = Duration::from_secs(180);
-/// The time limit if no answer is expected. Even on a busy machine every expected answer arrives earlier.
+/// The timeout in tests where the server leaves a request unanswered. It is long enough for real answers, even on a busy machine.
 const SILENCE: Duration = Duration::from_secs(3);
 
 fn config_of(addresses: &[SocketAddr]) -> ClientConfig {
@@ -48,7 +48,7 @@ fn config_of(addresses: &[SocketAddr]) -> ClientConfig {
     config
 }
 
-/// Proposes once to a server with these behaviours. Checks the result and the number of requests.
+/// Proposes once to a fake server that follows the script `deeds`. Checks the result and the number of requests.
 async fn check(deeds: Vec<Deed>, with_key: bool, expected: &str, requests: usize) {
     let told = format!("{deeds:?}, key: {with_key}");
     let silence = deeds.iter().any(|deed| matches!(deed, Deed::Silence));
@@ -133,7 +133,7 @@ async fn a_final_no_is_not_repeated() {
     check(vec![says(501, &problem("not_supported", "not_accepted"))], true, "refused", 1).await;
 }
 
-/// If the client repeated a call that was applied, the next failure could say "not accepted".
+/// The client must not retry a call that was applied: a failed retry could wrongly report "not accepted".
 #[tokio::test]
 async fn what_happened_is_told_as_applied_and_not_sent_again() {
     let applied = says(500, &problem("internal", "applied"));
@@ -217,8 +217,8 @@ async fn attempts_have_an_end() {
     check(vec![busy; 9], true, "not accepted", 3).await;
 }
 
-/// Q13: without a quorum a command needed a minute to fail. Now the time limit of a call holds for all its attempts, and the client tells the nodes how
-/// much time is left.
+/// Regression test: without a quorum a command needed a minute to fail (Q13). Now the time limit of a call holds for all its
+/// attempts, and the client tells the nodes how much time is left.
 #[tokio::test]
 async fn a_call_ends_when_its_own_time_is_over() {
     let busy = says(503, &problem("no_leader", "not_accepted"));
@@ -244,7 +244,7 @@ async fn a_call_ends_when_its_own_time_is_over() {
     }
 }
 
-/// A user read "did not answer within 0 ms" after a call with a time limit of 1 ms.
+/// Regression test: a call with a timeout of 1 ms reported "did not answer within 0 ms".
 #[tokio::test]
 async fn the_message_of_a_timeout_never_says_zero() {
     let fake = Fake::start(vec![Deed::Silence; 3]).await;
@@ -257,7 +257,7 @@ async fn the_message_of_a_timeout_never_says_zero() {
     }
 }
 
-/// A node said why it could not serve a read. The last attempt had 28 ms left, and its timeout was all that the user read.
+/// Regression test: a node gave the reason why it could not serve a read, but the error showed only the timeout of the last retry.
 #[tokio::test]
 async fn a_timeout_at_the_end_does_not_hide_the_reason_that_the_node_gave() {
     let fake = Fake::start(vec![says(503, &problem("timed_out", "not_accepted")), Deed::Silence]).await;
@@ -266,14 +266,14 @@ async fn a_timeout_at_the_end_does_not_hide_the_reason_that_the_node_gave() {
     assert!(!error.contains("did not answer"), "{error}");
 }
 
-/// A user had three dead nodes, and the message named only one of them.
+/// Regression test: with three dead nodes, the error message named only one of them.
 #[tokio::test]
 async fn without_a_listener_the_failure_names_every_endpoint() {
     let ports = [deaf_port(), deaf_port(), deaf_port()];
     let addresses = ports.each_ref().map(|(_, address)| *address);
     let client = client_of(&addresses);
     let [a, b, c] = addresses;
-    // After the first call the circuit breakers are open, and the second one sends nothing.
+    // After the first call the circuit breakers are open, and the second call sends nothing.
     for _ in 0..2 {
         let error = client.machines(None, None).await.expect_err("there is no listener");
         assert_eq!(error.fate(), Fate::NotAccepted);
@@ -326,7 +326,7 @@ async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
     let error = client.propose("m", "a", &Propose::default(), &options).await.expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
     assert_eq!(error.fate(), Fate::Unknown);
-    // Each request has the age of the first one (Q02).
+    // The age in each attempt counts from the first attempt, so the second attempt reports a higher age (Q02).
     let age_ms = |request: &str| {
         let value = request.split("quorate-age-ms: ").nth(1).and_then(|rest| rest.lines().next());
         value.expect("a request with a key tells its age").trim().parse::<u64>().expect("a number")
@@ -349,8 +349,8 @@ async fn a_call_that_may_not_be_repeated_is_sent_to_one_endpoint_only() {
     assert!(lives.seen().is_empty());
 }
 
-/// A user named a node that was cut off, or suspended, as the first endpoint. `cluster status` said that there was no leader, and the outcome of `cluster remove`
-/// was unknown, although the other nodes worked.
+/// Regression test: the first endpoint was a node that was cut off or suspended. `cluster status` said that there was no
+/// leader, and the outcome of `cluster remove` was unknown, although the other nodes worked.
 #[tokio::test]
 async fn a_change_of_the_cluster_goes_to_a_node_that_reaches_the_leader() {
     let alone = r#"{"members":[],"failed":[{"id":1,"reason":"refused"},{"id":2,"reason":"refused"}]}"#;
@@ -413,7 +413,7 @@ async fn a_key_that_cannot_be_sent_is_refused_before_anything_leaves() {
     }
 }
 
-/// A line without a key could be applied twice.
+/// If the client retried a batch, a proposal in it without an idempotency key could be applied twice.
 #[tokio::test]
 async fn a_batch_is_sent_again_only_if_each_line_has_a_key() {
     let line = |key: Option<&str>| BatchLine {

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// The behaviour for one request.
+/// How the fake server reacts to one request.
 #[derive(Clone, Debug)]
 pub(crate) enum Deed {
-    /// Answers with this status and body; a body with a `fate` is sent as a problem.
+    /// Answers with this status and body; a body with a `fate` is sent as `application/problem+json`.
     Answer(u16, String),
-    /// Answers with status 200 and this body. The next behaviour gets the same connection.
+    /// Answers with status 200 and this body, and keeps the connection open for the next request.
     Keep(&'static str),
     /// Reads the request and hangs up.
     HangUp,
@@ -19,14 +19,14 @@ pub(crate) enum Deed {
     Silence,
 }
 
-/// The server.
+/// A fake HTTP server that follows a script and records all requests.
 pub(crate) struct Fake {
     pub(crate) address: SocketAddr,
     seen: Arc<Mutex<Vec<String>>>,
 }
 
 impl Fake {
-    /// Serves one connection for each behaviour, in order. It closes all further connections.
+    /// Starts a server that handles one request for each element of `deeds`, in order. It closes all further connections.
     pub(crate) async fn start(deeds: Vec<Deed>) -> Fake {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");

@@ -1,12 +1,12 @@
 //! Random numbers for a seeded run: SplitMix64.
 
-/// A generator.
+/// A seeded pseudo-random number generator for tests.
 pub(crate) struct Chance {
     sum: u64,
 }
 
 impl Chance {
-    /// The generator of this seed.
+    /// Creates a generator. Equal seeds give equal numbers.
     pub(crate) fn new(seed: u64) -> Chance {
         Chance { sum: seed }
     }
@@ -20,7 +20,7 @@ impl Chance {
         word ^ (word >> 31)
     }
 
-    /// A number below `bound`.
+    /// A random number below `bound`.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.bits() % bound as u64).expect("below a usize")
     }

@@ -70,7 +70,7 @@ impl Disk {
         }
     }
 
-    /// The state that a start finds.
+    /// The state that a starting node recovers from this disk.
     fn stored(&self) -> Stored {
         let mut stored = Stored::of_entries(self.hard_state, self.entries.clone());
         let is_damaged = |index: Index| self.damaged.contains(&index.0);
@@ -104,7 +104,7 @@ pub(crate) struct Node {
     pub(crate) writes: VecDeque<Write>,
     /// Reads from the log that are not answered yet.
     pub(crate) fetches: VecDeque<Fetch>,
-    /// How far the node may apply.
+    /// The highest index that the node may apply.
     pub(crate) apply_through: Index,
     pub(crate) up: bool,
     pub(crate) accepted: Vec<(u64, EntryId)>,
@@ -115,7 +115,7 @@ pub(crate) struct Node {
     pub(crate) facts: Vec<Fact>,
 }
 
-/// The cluster.
+/// A test cluster: the nodes, the network between them, and the history for the safety checks.
 pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     /// Messages under way, oldest first.
@@ -132,7 +132,7 @@ pub(crate) struct Cluster {
     leaders: BTreeMap<Term, NodeId>,
     /// The entry that was applied at each index, by any node at any time.
     pub(crate) applied: BTreeMap<Index, Entry>,
-    /// The vote of each node in each term, as far as a message showed it.
+    /// The vote of each node in each term, as seen in the messages that it sent.
     votes: BTreeMap<(NodeId, Term), NodeId>,
     /// The last ticket that [`Cluster::next_ticket`] gave.
     tickets: u64,
@@ -224,7 +224,7 @@ impl Cluster {
         }))
     }
 
-    /// The same cluster with donations.
+    /// Turns on `Config::donation` at all nodes, and restarts them.
     pub(crate) fn donating(mut self) -> Cluster {
         for number in self.numbers() {
             self.nodes.get_mut(&id(number)).expect("the node exists").config.donation = true;
@@ -323,7 +323,7 @@ impl Cluster {
         }
     }
 
-    /// A leader commits only entries that are on the disks of a quorum.
+    /// Checks that a leader commits only entries that are on the disks of a quorum.
     fn check_commit(&self, number: u64, before: Index) {
         let raft = self.raft(number);
         if raft.role() != Role::Leader || raft.commit_index() == before {
@@ -414,7 +414,7 @@ impl Cluster {
         }
     }
 
-    /// A new ticket.
+    /// Returns an unused ticket number for a request.
     pub(crate) fn next_ticket(&mut self) -> u64 {
         self.tickets += 1;
         self.tickets
@@ -460,7 +460,7 @@ impl Cluster {
         assert_eq!(self.raft(number).role(), Role::Leader, "{}", self.raft(number).status());
     }
 
-    /// Proposes a command at a node; the ticket is its length.
+    /// Proposes a command at a node; the ticket is the length of the command.
     pub(crate) fn propose(&mut self, number: u64, command: &'static [u8]) {
         let ticket = command.len() as u64;
         self.step(number, Input::Propose { ticket, command: Bytes::from_static(command), timestamp_ms: 0 });
@@ -520,12 +520,12 @@ impl Cluster {
         self.restart(number);
     }
 
-    /// The core of a node.
+    /// The Raft core of the node with id `number`.
     pub(crate) fn raft(&self, number: u64) -> &Raft {
         &self.nodes[&id(number)].raft
     }
 
-    /// A node.
+    /// The test node with id `number`.
     pub(crate) fn node(&self, number: u64) -> &Node {
         &self.nodes[&id(number)]
     }
@@ -544,12 +544,12 @@ impl Cluster {
         }
     }
 
-    /// The numbers of all nodes.
+    /// The ids of all nodes.
     pub(crate) fn numbers(&self) -> Vec<u64> {
         self.nodes.keys().map(|node| node.get()).collect()
     }
 
-    /// The nodes that lead, each in its term.
+    /// The running nodes that consider themselves leader, possibly in different terms.
     pub(crate) fn leaders(&self) -> Vec<u64> {
         self.numbers()
             .into_iter()
@@ -566,7 +566,7 @@ pub(crate) fn entries_of(envelope: &Envelope) -> &[Entry] {
     entries
 }
 
-/// A message as the receiver sees it.
+/// Encodes and decodes a message, and checks that it is unchanged.
 fn through_codec(envelope: &Envelope) -> Envelope {
     let mut bytes = BytesMut::new();
     envelope.encode(&mut bytes);

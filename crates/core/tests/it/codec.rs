@@ -107,7 +107,7 @@ fn a_command_is_a_slice_of_the_bytes_it_came_in() {
     assert!(range.contains(&command.as_ptr()));
 }
 
-/// The bytes are recorded, because logs and peers of other versions depend on them.
+/// Compares an encoded message with fixed bytes, because logs and peers of other versions depend on the format.
 #[test]
 fn the_form_never_changes_unnoticed() {
     let entry = Entry {

@@ -22,7 +22,7 @@ fn is_whole(cluster: &Cluster, number: u64) -> bool {
     cluster.node(number).disk.damaged.is_empty() && cluster.raft(number).status().damaged_len == 0
 }
 
-/// Whether within this many ticks all nodes apply their whole logs and one more command.
+/// Whether a leader emerges within `ticks` ticks, and all nodes are then repaired and apply a new command.
 fn serves(cluster: &mut Cluster, ticks: u64) -> bool {
     for _ in 0..ticks {
         cluster.tick(1);
@@ -41,9 +41,9 @@ fn serves(cluster: &mut Cluster, ticks: u64) -> bool {
     false
 }
 
-/// The table of the paper: three nodes, four entries, and each of the twelve copies damaged or not. If one copy of each entry is left, all
-/// entries come back, even if every node has lost something and none may lead. If all three copies of an entry are lost, no node leads and
-/// nothing is truncated. The simulator's `damage` does the same with real logs.
+/// The experiment from "Protocol-Aware Recovery": three nodes, four entries, and each of the twelve copies damaged or not. If one copy of
+/// each entry is left, all entries come back, even if every node has lost something and none may lead. If all three copies of an entry are
+/// lost, no node leads and nothing is truncated. The simulator's `damage` does the same with real logs.
 #[test]
 fn of_4096_patterns_of_damage_2401_recover_and_1695_stay_unavailable() {
     let (mut recovered, mut unavailable) = (0, 0);
@@ -88,7 +88,7 @@ fn alike([one, two, three]: [u8; 3]) -> usize {
     }
 }
 
-/// The cluster works again as soon as one copy is restored from elsewhere, because no node has given up anything.
+/// All copies of an entry are damaged. The cluster recovers as soon as one copy is restored, because no node has truncated its log.
 #[test]
 fn one_copy_that_is_put_back_ends_the_unavailability() {
     let mut cluster = three(&[1, 1, 1, 1]);
@@ -206,7 +206,7 @@ fn a_lost_entry_that_nobody_else_holds_gives_way_to_the_next_leader() {
     assert!(cluster.node(3).facts.contains(&Fact::Truncated { from: Index(4) }));
 }
 
-/// If there is no majority without the damaged node, the entry may have been committed, so no node leads.
+/// The only intact copy of an entry is on a crashed node. The entry may be committed, so no leader is elected until that node returns.
 #[test]
 fn a_lost_entry_that_a_dead_node_may_hold_keeps_everybody_from_leading() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1], &[1, 1, 1]]);
@@ -218,9 +218,9 @@ fn a_lost_entry_that_a_dead_node_may_hold_keeps_everybody_from_leading() {
     assert!(serves(&mut cluster, 400));
 }
 
-/// A leader may need the copies of a node that has lost its state in order to commit, while its own snapshot is too old to restore that
-/// node. Both would wait for ever. But the entries that the lost snapshot covered are committed, and the node's repair request says which
-/// they are. (Found by the simulator with seeds 1795420000000780 and 1795430000000915.)
+/// Regression test: a leader needed the acknowledgements of a node with a lost snapshot to commit, and that node needed a newer snapshot
+/// from the leader. Both waited for ever. Now the node's repair request tells the leader which entries the lost snapshot covered. (Found by
+/// the simulator with seeds 1795420000000780 and 1795430000000915.)
 #[test]
 fn a_lost_state_tells_what_is_committed() {
     let mut cluster = three(&[1; 4]);
@@ -269,7 +269,8 @@ fn questions_without_answers_become_rare() {
     assert!(late <= 2 * 2_000 / 80 + 2, "two questions in eight election timeouts at most: {late}");
 }
 
-/// Only one read at a time for all damaged peers. Each answer is limited in bytes and contains only entries with exactly the requested ids.
+/// A node runs only one disk read at a time for all damaged peers. Each answer is limited in bytes and contains only entries with exactly
+/// the requested ids.
 #[test]
 fn a_peer_gives_back_what_fits_one_message_and_reads_for_one_at_a_time() {
     let entry = |index: u64, term| Entry {

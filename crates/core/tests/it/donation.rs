@@ -36,7 +36,7 @@ fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
     cluster.check_logs_match();
 }
 
-/// Vote requests that name the new last entry wait until it is on the disk.
+/// A candidate that received donated entries requests votes again only after the entries are on its disk.
 #[test]
 fn s3_8_what_a_candidate_was_given_is_durable_before_it_asks_again() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).donating();
@@ -52,7 +52,7 @@ fn s3_8_what_a_candidate_was_given_is_durable_before_it_asks_again() {
     assert_eq!(cluster.terms(1)[..3], [0, 1, 1]);
 }
 
-/// Node 2 has the only copy of the last entry, and misses an earlier one. Neither node can lead without what the other one has.
+/// Node 2 has the only copy of the last entry, but an earlier entry of its log is damaged. Each node needs an entry of the other to lead.
 #[test]
 fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1]]).donating();
@@ -65,8 +65,8 @@ fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
     cluster.check_logs_match();
 }
 
-/// A voter whose log was longer had only its last entries in memory, and refused. With a lost state it could not lead either, so a cluster of two stood
-/// still for ever. (Found by the simulator with seed 1798100000023194.)
+/// Regression test: a voter did not donate entries that were no longer in memory. It had lost its snapshot and could not lead either, so a
+/// cluster of two never elected a leader. (Found by the simulator with seed 1798100000023194.)
 #[test]
 fn what_a_voter_no_longer_has_in_memory_is_read_back_for_the_candidate() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 1, 1, 1]]).donating();
@@ -88,7 +88,7 @@ fn s3_6_1_nothing_is_cut_for_what_a_candidate_is_given() {
     assert_eq!(cluster.terms(1), [0, 1], "its own entry stays");
 }
 
-/// R18: a donation that does not fit is an ordinary refusal. A leader, and a follower with a leader, ignore donations.
+/// R18: a donation that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore donations.
 #[test]
 fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
     let entry = |term, index| Entry {
@@ -119,7 +119,7 @@ fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
     }
 }
 
-/// A donation of an older term is equally good, because a leader created the entries. It does not change the term.
+/// A candidate accepts a donation from a voter in an older term, because a leader created the entries. The candidate's term does not change.
 #[test]
 fn s3_5_what_is_given_may_come_from_an_older_term() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).donating();
@@ -134,8 +134,8 @@ fn s3_5_what_is_given_may_come_from_an_older_term() {
     assert!(term > Term(1));
 }
 
-/// Found by the simulator with seed 884000170. The donated entries contain a membership without the pre-candidate. It must stop its
-/// campaign even if voters have granted it: continuing failed an assertion.
+/// Regression test: a pre-candidate received donated entries that removed it from the cluster, continued its campaign, and failed an
+/// assertion. It must stop even if voters grant their pre-votes. (Found by the simulator with seed 884000170.)
 #[test]
 fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
     for forced in [false, true] {
@@ -145,7 +145,7 @@ fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
         cluster.cut(4);
         cluster.step(1, Input::Change { ticket: 1, change: Change::Remove { node: id(4) } });
         cluster.tick(40);
-        // While the newest membership is not known to be committed, a voter of the one before may also stand for election.
+        // Add a second change: while the newest membership is not known to be committed, a voter of the previous one may still campaign.
         let learner = Change::Add { node: None, address: "five".to_owned(), voter: false, replaces: None };
         cluster.step(1, Input::Change { ticket: 2, change: learner });
         cluster.tick(10);
@@ -164,7 +164,7 @@ fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
         let held = cluster.node(2).disk.entries.iter();
         let entries = held.filter(|entry| entry.id.index > prev.index).cloned().collect();
         cluster.ask(2, 4, 1, Message::Donation { prev, entries });
-        // Now the earlier grants arrive.
+        // The pre-votes that were granted before the donation arrive only now.
         for voter in [2, 3] {
             let granted = Message::PreVoteResponse { granted: true };
             cluster.ask(voter, 4, term.next().0, granted);

@@ -72,8 +72,8 @@ fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_co
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (leaders, term), "and it stays so");
 }
 
-/// Found by the simulator: in the same turn a leader learns that its removal is committed, and notices in a tick with a due heartbeat that
-/// its disk is slow. It hands over to a successor with an equal log and steps down at once, so it must not send the heartbeat.
+/// Regression test: in one turn a leader learns that its removal is committed and that its disk is slow, and a heartbeat is due. It hands
+/// over to a successor with an equal log and steps down at once, so it must not send the heartbeat.
 #[test]
 fn s4_2_2_a_leader_that_is_removed_gives_way_and_beats_no_more() {
     let mut cluster = led_by_one();
@@ -106,7 +106,7 @@ fn s4_2_2_a_leader_that_is_removed_gives_way_and_beats_no_more() {
     assert_eq!(cluster.raft(1).role(), Role::Follower);
 }
 
-/// No other leader would be faster.
+/// If all disks are equally slow, the leader does not hand over: no other leader would be faster.
 #[test]
 fn s6_2_where_all_disks_are_slow_nobody_moves() {
     let mut cluster = led_by_one();
@@ -115,7 +115,7 @@ fn s6_2_where_all_disks_are_slow_nobody_moves() {
     assert!(gave_way(&cluster, 1).is_empty());
 }
 
-/// T93: a short delay is no reason to hand over.
+/// T93: a short delay of the leader's disk is no reason to hand over.
 #[test]
 fn s6_2_a_disk_that_is_slow_now_and_then_is_no_reason() {
     let mut cluster = led_by_one();
@@ -169,13 +169,13 @@ fn s6_2_a_leader_whose_entries_do_not_arrive_steps_down_and_lets_others_stand() 
     cluster.propose(leaders[0], b"passes");
     lose(&mut cluster, 4);
     assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
-    // The entries of this leader are lost too, but node 1 rests and waits longer than the others.
+    // Isolate the new leader. Node 1 must not take over: it stepped down as unfit, so it waits longer than the others before it campaigns.
     cluster.cut(leaders[0]);
     lose(&mut cluster, 24);
     assert!(cluster.leaders().iter().all(|leader| *leader != 1), "{:?}", cluster.leaders());
 }
 
-/// If the followers' disks hang, entries are not acknowledged either. Another leader could not write to them.
+/// The leader stays if entries are unacknowledged because the followers' disks hang: another leader would do no better.
 #[test]
 fn s6_2_a_leader_does_not_answer_for_the_disks_of_the_others() {
     let mut cluster = led_by_one();
@@ -185,7 +185,7 @@ fn s6_2_a_leader_does_not_answer_for_the_disks_of_the_others() {
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
 }
 
-/// The leadership moves once, to the node with the highest priority, when the cluster is at rest.
+/// The leadership moves once, to the node with the highest priority, when the cluster is stable.
 #[test]
 fn s3_10_the_leadership_moves_to_the_fit_voter_of_the_highest_priority() {
     let mut cluster = of_priorities([10, 20, 30]);
@@ -252,7 +252,7 @@ fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
 }
 
 /// A node of priority 0 may be the only one with all committed entries. Then it leads, because a priority must not cost availability. It
-/// hands over as soon as another node holds the same entries, without waiting for the cluster to be at rest.
+/// hands over as soon as another node holds the same entries, without waiting for the cluster to be stable.
 #[test]
 fn s3_6_1_a_node_of_priority_zero_leads_when_nobody_else_can_and_hands_over_at_once() {
     let mut cluster = of_priorities([100, 0, 100]);
@@ -268,7 +268,7 @@ fn s3_6_1_a_node_of_priority_zero_leads_when_nobody_else_can_and_hands_over_at_o
     assert!(cluster.raft(3).commit_index() >= Index(3), "and nothing was lost");
 }
 
-/// There is no other node.
+/// A single voter leads even with priority 0, because no other node can.
 #[test]
 fn s3_4_the_only_voter_leads_whatever_its_priority() {
     let bootstrap = vec![Entry::bootstrap(Membership::of_voters([id(1)]))];
@@ -278,7 +278,7 @@ fn s3_4_the_only_voter_leads_whatever_its_priority() {
     assert_eq!(cluster.leaders(), [1]);
 }
 
-/// If a leader's disk fails again and again, with healthy times in between, the node rests longer each time.
+/// If a leader's disk fails again and again, with healthy times in between, the node avoids the leadership for longer each time.
 #[test]
 fn s6_2_who_gives_way_again_soon_rests_longer() {
     let mut cluster = of_priorities([100, 50, 50]);

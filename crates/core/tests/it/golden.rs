@@ -42,7 +42,7 @@ fn golden_scripts_give_the_output_that_they_name() {
     assert!(differing.is_empty(), "these scripts differ from what happens: {differing:?}");
 }
 
-/// Prints the first lines that differ, and the number of further ones.
+/// Prints up to 20 lines each of the expected and the actual output, from the first line that differs.
 fn print_difference(path: &std::path::Path, known: &str, output: &str) {
     println!("--- {}", path.display());
     let (known, output): (Vec<&str>, Vec<&str>) = (known.lines().collect(), output.lines().collect());

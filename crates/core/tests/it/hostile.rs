@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, heartbeat, heartbeat_answer};
 use crate::late_messages::settled_leader;
 use crate::thesis::entry;
 
-/// Sends the message from node 2, the hostile one, to the leader (node 1) and to a follower (node 3).
+/// Sends `message` from the hostile node 2 to the leader (node 1) and to a follower (node 3), and checks that both ignore it.
 fn refused(term: u64, message: &Message) {
     for to in [1, 3] {
         let mut cluster = settled_leader();
@@ -33,7 +33,7 @@ fn appends(prev: EntryId, entries: Vec<Entry>) -> Message {
     Message::AppendRequest { prev, entries, commit: Index(0) }
 }
 
-/// A single message with a term of 2^62 once made every later election impossible.
+/// Regression test: a single message with a term of 2^62 made every later election impossible.
 #[test]
 fn a_term_that_no_elections_can_have_reached_is_refused() {
     let last = EntryId::new(1, 10);
@@ -48,8 +48,8 @@ fn a_term_that_no_elections_can_have_reached_is_refused() {
     }
 }
 
-/// All nodes compute the same highest term, because it depends only on the time. So a node that was away can follow the others even if a
-/// hostile member has raised their terms, and many small steps lead no further than a large one.
+/// All nodes compute the same limit for terms, because it depends only on the time. So a node that was offline accepts any term that the
+/// others have accepted, and a hostile member cannot pass the limit in many small steps.
 #[test]
 fn the_highest_term_rises_with_time_and_leaves_room_for_elections() {
     let wall_ms = 1_790_000_000_000;
@@ -63,7 +63,7 @@ fn the_highest_term_rises_with_time_and_leaves_room_for_elections() {
     }
 }
 
-/// A second leader of a term once stopped every node with "a term has one leader".
+/// Regression test: a message from a second leader of a term made the receiver panic with "a term has one leader".
 #[test]
 fn the_claim_to_lead_a_term_that_has_a_leader_is_refused() {
     refused(
@@ -81,7 +81,7 @@ fn the_claim_to_lead_a_term_that_has_a_leader_is_refused() {
     refused(1, &Message::SnapshotOffer { last: EntryId::new(1, 10) });
 }
 
-/// An entry that replaces a committed one once stopped the receiver with "what is committed is never truncated".
+/// Regression test: an entry that conflicted with a committed entry made the receiver fail an assertion.
 #[test]
 fn a_log_that_contradicts_what_is_committed_is_refused() {
     refused(2, &appends(EntryId::new(1, 4), vec![entry(2, 5)]));
@@ -90,7 +90,7 @@ fn a_log_that_contradicts_what_is_committed_is_refused() {
     refused(2, &Message::SnapshotOffer { last: EntryId::new(2, 5) });
 }
 
-/// An entry with a lower timestamp than the one before it once stopped the state machine of every node.
+/// Regression test: an entry with a lower timestamp than the previous entry stopped the state machine of every node.
 #[test]
 fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
     let mut cluster = settled_leader();
@@ -106,7 +106,7 @@ fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
     assert_eq!(cluster.raft(3).last(), EntryId::new(3, 12));
 }
 
-/// No change leads to this membership. Once it let two nodes decide alone.
+/// Regression test: a follower accepted a membership that no valid change leads to, so two nodes could decide alone.
 #[test]
 fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
     let other = |voters: &[u64]| {
@@ -117,7 +117,7 @@ fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
     refused(2, &appends(EntryId::new(1, 10), vec![other(&[1, 2, 3, 4])]));
 }
 
-/// Answers to messages that were never sent.
+/// The leader ignores responses that name entries or heartbeat rounds that it never sent.
 #[test]
 fn an_answer_that_claims_more_than_was_asked_is_refused() {
     for message in [
@@ -131,7 +131,7 @@ fn an_answer_that_claims_more_than_was_asked_is_refused() {
     }
 }
 
-/// A node that reports a lost state does not commit anything by this report alone. It counts as one copy.
+/// A repair request that claims a lost snapshot counts only as one acknowledgement, so it cannot commit entries without a quorum.
 #[test]
 fn a_forged_repair_request_commits_nothing() {
     let logs: [&[u64]; 5] = [&[1, 2, 2]; 5];

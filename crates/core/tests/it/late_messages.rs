@@ -29,7 +29,7 @@ fn matched_and_next(cluster: &Cluster, peer: NodeId) -> (u64, u64) {
     (peer.matched.0, peer.next.0)
 }
 
-/// T33 (CCF #2803 and others), R18, R19 (openraft): an old acknowledgement or an old refusal does not lower the known match.
+/// T33 (CCF #2803 and others), R18, R19 (openraft): an old acknowledgement or an old refusal does not lower the match index.
 #[test]
 fn a_late_answer_never_rewinds_what_is_known_of_a_peer() {
     let mut cluster = settled_leader();
@@ -45,7 +45,7 @@ fn a_late_answer_never_rewinds_what_is_known_of_a_peer() {
     }
 }
 
-/// R24 (raft-rs #557): a refusal of a probe never leads below the known match.
+/// R24 (raft-rs #557): a rejected append never lowers the next index to the match index or below.
 #[test]
 fn a_refusal_never_leads_below_what_matches() {
     let mut cluster = settled_leader();
@@ -88,7 +88,7 @@ fn a_late_request_never_shortens_the_log() {
     }
 }
 
-/// `CommittedEntriesTruncated`, Q07: no correct leader sends this request. It is refused before anything is truncated.
+/// `CommittedEntriesTruncated`, Q07: an append that conflicts with committed entries is refused before anything is truncated.
 #[test]
 fn a_conflict_with_what_is_committed_is_refused() {
     let mut cluster = settled_leader();
@@ -101,7 +101,7 @@ fn a_conflict_with_what_is_committed_is_refused() {
 /// R27 (raft-rs #209, tikv #7353), T33: a follower commits only entries that the request proves to be equal to the leader's.
 #[test]
 fn a_follower_commits_no_more_than_the_request_covers() {
-    // Only n3 holds these entries of term 2. The leader of term 3 has committed six entries of its own.
+    // Only n3 holds entries of term 2. The leader of term 3 has other entries at those indices, and its commit index is 6.
     let mut cluster = Cluster::of_terms(&[&[1, 3], &[1, 3], &[1, 2, 2, 2, 2]]);
     let request = Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![], commit: Index(6) };
     cluster.ask(1, 3, 3, request);
@@ -139,7 +139,7 @@ fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     assert_eq!(cluster.terms(3), cluster.terms(1));
 }
 
-/// A node that leads again receives answers to messages of an older term, when its log was longer. It ignores them and accuses no peer.
+/// A node that leads again receives answers to messages of an older term, when its log was longer. It ignores them and reports no peer as faulty.
 #[test]
 fn a_refusal_of_what_an_older_leadership_sent_changes_nothing() {
     let mut cluster = Cluster::new(3);
@@ -198,8 +198,8 @@ fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
     assert_eq!(acknowledged, [(id(1), acknowledgement.clone()), (id(2), acknowledgement)]);
 }
 
-/// A node adopts a newer term in the middle of a turn. Its promises of the older term are dropped, because the write contains the newer
-/// state.
+/// A node adopts a newer term in the middle of a turn. Its unsent acknowledgements of the older term are dropped, because the write
+/// contains the newer state.
 #[test]
 fn a_promise_of_a_term_that_was_left_in_the_same_turn_is_not_made() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]);
@@ -291,7 +291,7 @@ fn a_peer_whose_messages_were_dropped_is_probed_once_it_is_heard() {
     assert_eq!(matched_and_next(&cluster, id(2)), (11, 12));
 }
 
-/// A leader with a window of one entry. The entries for node 3 must be read back from the log.
+/// A cluster whose leader keeps almost no entries in memory, so it must read the entries for the lagging node 3 from disk.
 fn leader_with_a_tiny_window() -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::of_voters([id(1), id(2), id(3)]))];
     let mut cluster = Cluster::of_logs((1..=3).map(|number| {
@@ -323,7 +323,7 @@ fn a_peer_behind_the_window_is_served_from_the_log() {
     assert_eq!(cluster.raft(3).status().applied, Index(22));
 }
 
-/// The leader's disk does not answer a read for a peer.
+/// The leader steps down if its disk hangs while it reads entries for a peer.
 #[test]
 fn a_leader_that_cannot_read_back_for_a_peer_gives_way() {
     let mut cluster = leader_with_a_tiny_window();
@@ -332,7 +332,7 @@ fn a_leader_that_cannot_read_back_for_a_peer_gives_way() {
     assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never answered");
 }
 
-/// R17 (openraft #1795), R28, R30 (raft-rs #465): entries that were read back are used only if they are still the next ones.
+/// R17 (openraft #1795), R28, R30 (raft-rs #465): entries read from disk are sent only if the peer still needs them next.
 #[test]
 fn entries_read_back_are_checked_against_the_log_of_now() {
     let fetched = |entries: Vec<Entry>| Input::Fetched { peer: id(3), entries };
@@ -352,14 +352,14 @@ fn entries_read_back_are_checked_against_the_log_of_now() {
         cluster.sent();
         cluster.step(1, fetched(entries.clone()));
         assert!(cluster.sent().is_empty(), "{what}");
-        // The leader reads them again, so the peer is not stuck.
+        // The leader requests the entries from the disk again, so the peer is not stuck.
         assert!(cluster.node(1).fetches.len() == 2, "{what}");
     }
     let mut cluster = leader_with_a_tiny_window();
     cluster.sent();
     cluster.step(1, fetched(entries.clone()));
     assert_eq!(cluster.sent().len(), 1, "and the right ones are sent");
-    // A node that has lost the leadership meanwhile ignores them.
+    // A node that has lost the leadership meanwhile ignores the entries that were read from disk.
     let mut cluster = leader_with_a_tiny_window();
     cluster.ask(2, 1, 9, heartbeat_answer(0, 0));
     cluster.step(1, fetched(entries));

@@ -197,7 +197,7 @@ fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered(
     cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
     assert!(cluster.node(1).facts.contains(&Fact::LeaseGivenUp));
     assert!(!is_leased(&mut cluster, 1_010));
-    // The transfer fails. The rounds meanwhile were each followed by a TimeoutNow.
+    // The transfer times out. Until then a `TimeoutNow` follows each heartbeat and cancels the promises, so there is no lease.
     cluster.tick(9);
     assert!(!is_leased(&mut cluster, 1_010));
     cluster.tick(1);
@@ -280,7 +280,7 @@ fn s6_4_1_a_single_voter_needs_nobodys_promise() {
     assert!(is_leased(&mut cluster, 99_000));
 }
 
-/// The number of noted rounds is limited, and rounds that are not noted do not shorten the lease.
+/// The leader records the send times of only a limited number of heartbeat rounds, and still has a lease.
 #[test]
 fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
     let mut cluster = led_by_one();
@@ -288,7 +288,7 @@ fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
         clocks(&mut cluster, 3_000 + step / 20);
         cluster.tick(2);
     }
-    // The invariants check the number of notes. An answer to the newest round still counts.
+    // An assertion bounds the number of recorded rounds. A response to the newest round must still extend the lease.
     clocks(&mut cluster, 3_100);
     cluster.tick(2);
     assert!(is_leased(&mut cluster, 3_100 + LEASE_MS / 2));

@@ -10,7 +10,7 @@ use quorate_core::types::Index;
 
 use crate::cluster::{Cluster, entries_of, id, small_config};
 
-/// Three nodes with these limits. Node 1 leads.
+/// A cluster of three nodes whose settings are modified by `change`. Node 1 leads.
 fn cluster_with(change: impl Fn(&mut Config)) -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=3).map(id)))];
     let mut cluster = Cluster::of_logs((1..=3).map(|number| {
@@ -97,9 +97,8 @@ fn reads_above_reads_len_max_are_refused() {
     assert_eq!(cluster.node(1).reads.len(), 3);
 }
 
-/// The window may exceed its limit, because it keeps all entries that are not persisted and applied. It is full at two windows of committed
-/// entries that are not applied, plus or minus a message. Then the leader refuses proposals, a follower takes no entries until it has
-/// applied some, and the two do not exchange useless messages meanwhile.
+/// The entries in memory may exceed `window_bytes_max`, because only persisted and applied entries are evicted. At about twice that size in committed
+/// entries, the leader refuses proposals, and a follower takes no entries until it has applied some. Meanwhile the two exchange no useless messages.
 #[test]
 fn the_window_in_memory_is_bounded() {
     let limit = 10_000;
@@ -174,8 +173,8 @@ fn the_next_deadline_is_the_earliest_moment_at_which_a_timer_fires() {
     assert!(cluster.sent().iter().any(|envelope| matches!(envelope.message, Message::PreVoteRequest { .. })));
 }
 
-/// A disk that does not answer reads is as bad as one that does not answer writes. The leader cannot read back the entries that it has yet
-/// to apply and refuses proposals, so no write would show the failure.
+/// A leader whose disk hangs on a read must step down. It cannot load the entries that it has yet to apply, and so refuses proposals. Then
+/// there is no write that would reveal the hanging disk.
 #[test]
 fn a_leader_whose_disk_owes_a_read_gives_way_after_four_election_timeouts() {
     let gives_way = |answers_every: Option<u64>| {

@@ -6,13 +6,13 @@ use quorate_core::ready::{Fact, Input};
 
 use crate::cluster::{Cluster, heartbeat_answer, id};
 
-/// The allowed difference. The tests work with any value.
+/// The allowed clock skew in milliseconds: the default of `Config::clock_skew_max_ms`.
 const BOUND_MS: u64 = 1_000;
-/// The leader's clock while it is right.
+/// The correct wall clock time in these tests, in milliseconds since 1970.
 const NOON_MS: u64 = 1_790_000_000_000;
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
-/// Node 1 leads `count` nodes, and its clock shows noon.
+/// A cluster of `count` nodes. Node 1 leads, and its wall clock shows `NOON_MS`.
 fn led(count: u64) -> Cluster {
     let mut cluster = Cluster::new(count);
     cluster.elect(1);
@@ -32,8 +32,8 @@ fn time_of_entry(cluster: &mut Cluster, own_ms: u64) -> u64 {
     cluster.node(1).written.entries.last().expect("a leader has a no-op").timestamp_ms
 }
 
-/// Checks the timestamp of an entry. All times are differences from noon: the clocks that the peers have shown, the leader's own clock, and
-/// the expected result.
+/// Checks the timestamp of an entry. All times are offsets from `NOON_MS`: the clocks that the peers have shown, the leader's own clock,
+/// and the expected result.
 fn check(shown: &[i64], own: i64, expected: Option<i64>) {
     let at = |by_ms: i64| NOON_MS.saturating_add_signed(by_ms);
     let count = shown.len() as u64 + 1;
@@ -51,25 +51,25 @@ fn check(shown: &[i64], own: i64, expected: Option<i64>) {
 #[test]
 fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
     let (year, bound) = (YEAR_MS.cast_signed(), BOUND_MS.cast_signed());
-    // The leader's clock is close enough.
+    // The leader's clock is within the allowed skew, so the entry gets the leader's time.
     check(&[-100, 50], 20, Some(20));
     check(&[-900, -900], 0, Some(0));
-    // The leader's clock is wrong.
+    // The leader's clock is wrong by a year, so the timestamp is clamped to the allowed skew.
     check(&[0, 0], year, Some(bound));
     check(&[0, -20], year, Some(bound));
     check(&[0, 0], -year, Some(-bound));
-    // A follower's clock is wrong.
+    // A minority of followers has wrong clocks, which does not affect the timestamp.
     check(&[year, 0], 5, Some(5));
     check(&[-year, 0], 5, Some(5));
     check(&[year, year, 0, 0], 5, Some(5));
     check(&[-year, -year, 0, 0], 5, Some(5));
-    // Half of an even number is not a quorum, so the result is the time that more than half have reached.
+    // With an even number of nodes, half of the clocks are not a quorum: the reference is the time that more than half have reached.
     check(&[year], 5, Some(5));
     check(&[0], year, Some(bound));
     check(&[year, 0, 0], year, Some(bound));
-    // No two clocks agree, so the middle one counts.
+    // No two clocks agree, so the median is the reference.
     check(&[-year, 3_600_000], year, Some(3_600_000 + bound));
-    // There is no other clock.
+    // A single node has no other clock to compare with, so it uses its own.
     check(&[], year, Some(year));
 }
 
@@ -95,7 +95,7 @@ fn time_never_falls_when_clocks_do() {
     assert_eq!(time_of_entry(&mut cluster, NOON_MS - YEAR_MS), NOON_MS);
 }
 
-/// A late or repeated answer shows an old time.
+/// The leader ignores the wall clock in a late or repeated heartbeat response, because that reading is outdated.
 #[test]
 fn an_answer_to_an_older_round_shows_no_clock() {
     let mut cluster = led(3);
@@ -108,7 +108,7 @@ fn an_answer_to_an_older_round_shows_no_clock() {
     assert_eq!(time_of_entry(&mut cluster, NOON_MS), NOON_MS);
 }
 
-/// A wrong clock is reported once, and once more when it is right again. A slow answer does not show the difference.
+/// A wrong clock is reported once, and once more when it is right again. A slow response is not used to measure clock skew.
 #[test]
 fn a_clock_that_is_off_is_told_once() {
     let mut cluster = led(3);
@@ -144,7 +144,7 @@ fn a_clock_that_is_off_is_told_once() {
     assert_eq!(skews, [(id(2), Some(0)), (id(3), Some(0))]);
 }
 
-/// A leader knows the clocks of its voters. So no entry of a new cluster has timestamp 0 or an old one.
+/// Votes carry the voters' wall clocks, so even the first entry of a new leader has a current timestamp.
 #[test]
 fn a_vote_shows_the_voters_clock() {
     let mut cluster = Cluster::new(3);

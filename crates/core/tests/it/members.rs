@@ -56,7 +56,7 @@ fn led_by_one(size: u64) -> Cluster {
     cluster
 }
 
-/// Q07: while a leader lives, a node accepts messages from all members, even from the newest learner, but not from strangers.
+/// Q07: while a leader lives, a node accepts messages from all members, even from the newest learner, but not from unknown nodes.
 #[test]
 fn the_newest_member_is_heard_while_a_leader_lives_and_a_stranger_is_not() {
     let mut cluster = led_by_one(3);
@@ -169,14 +169,14 @@ fn s4_1_a_removed_node_learns_of_it_and_stands_for_no_election() {
     assert_eq!(peers.len(), 2, "and is forgotten after a while");
 }
 
-/// A node that joins receives old memberships, from before it was a member. A node once took them for its own removal: it said goodbye to
-/// all others and cut its links ten seconds later, although it had become a voter, and never answered again.
+/// Regression test: a joining node received old memberships that did not include it, and concluded that it was removed. It closed its
+/// connections and never answered again, although it had become a voter.
 #[test]
 fn s4_1_a_node_that_joins_was_not_removed_by_members_of_before() {
     let mut cluster = led_by_one(3);
     for number in 1..=3 {
         let node = cluster.nodes.get_mut(&id(number)).expect("it is there");
-        // So that each message contains only a few entries.
+        // A small limit, so that the joining node receives the log in many messages.
         node.config.append_bytes_max = 200;
         cluster.crash(number);
         cluster.restart(number);
@@ -231,7 +231,7 @@ fn s4_ids_are_never_reused() {
     assert_eq!(change(&mut cluster, 2, any), done(Some(9)), "also after a restart, under another leader");
 }
 
-/// Q08: an id that the log cannot read back was accepted, and the node could not start again.
+/// Regression test: a node id that the log cannot decode was accepted, and the node could not start again (Q08).
 #[test]
 fn s4_an_id_out_of_its_bounds_is_refused() {
     assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "there is no such id");
@@ -297,7 +297,7 @@ fn s4_1_one_change_at_a_time() {
     assert_eq!(cluster.node(1).ended.last(), Some(&(1, ClusterEnd::Done { node: Some(id(4)) })));
 }
 
-/// The bug of 2015: a leader that has not committed an entry of its own term does not know which membership is committed.
+/// The Raft membership bug found in 2015: a leader that has not committed an entry of its own term does not know which membership is committed.
 #[test]
 fn s4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
     let mut cluster = Cluster::new(3);

@@ -35,7 +35,7 @@ fn has_said(cluster: &Cluster, number: u64, fact: impl Fn(&Fact) -> bool) -> boo
     cluster.node(number).facts.iter().any(fact)
 }
 
-/// The test cluster checks that each new leader holds all committed entries.
+/// A voter restored from an older copy catches up before it votes. The test cluster checks that each new leader holds all committed entries.
 #[test]
 fn a_restored_voter_catches_up_before_it_votes_again() {
     let mut cluster = restored();
@@ -74,7 +74,7 @@ fn without_the_leader_a_restored_voter_elects_nobody() {
     let last = cluster.raft(1).last();
     cluster.slow_disks.insert(id(2));
     cluster.tick(2);
-    // Node 2 writes down that it is behind, but none of the later entries.
+    // Node 2 persists its `behind` flag, but none of the entries that it receives afterwards.
     cluster.persist(2, 1);
     cluster.crash(1);
     cluster.slow_disks.clear();
@@ -89,8 +89,7 @@ fn without_the_leader_a_restored_voter_elects_nobody() {
     assert!(cluster.raft(3).last() > last && !cluster.raft(2).is_behind());
 }
 
-/// Only nodes 1 and 2 receive the entry, and the disk of node 1 is slow. So the entry is not committed, and the commit index does not show
-/// the loss.
+/// Node 2 acknowledges an entry, and is then restored from a copy without it. The node must notice the loss although the entry is not committed yet.
 #[test]
 fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
     let mut cluster = Cluster::new(3);
@@ -106,8 +105,8 @@ fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// The copy ends with an entry from the deposed leader of term 2. After the copy was made, the node replaced that entry and acknowledged an
-/// entry of term 3.
+/// Node 2 runs on an older copy whose log ends with an entry of term 2. A heartbeat says that the node has acknowledged an entry of term 3
+/// at that index. The node must not commit the old entry.
 #[test]
 fn a_heartbeat_that_shows_a_loss_commits_nothing() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
@@ -116,8 +115,8 @@ fn a_heartbeat_that_shows_a_loss_commits_nothing() {
     assert_eq!(cluster.raft(2).commit_index(), Index(0));
 }
 
-/// Node 2 replaces an entry of a deposed leader and acknowledges the new one. Then it starts from a copy that holds the old entry, before it
-/// has answered any heartbeat of the new leader. So the leader has no seal of node 2, and cannot prove the loss to it.
+/// Node 2 replaces an entry of a deposed leader and acknowledges the new one. Then it starts from a copy that holds the old entry, before it has
+/// answered any heartbeat of the new leader. So the leader cannot prove the loss to node 2. Even so, node 2 must not commit the old entry.
 #[test]
 fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
@@ -130,7 +129,7 @@ fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     assert_eq!(cluster.terms(2), [0, 1, 3]);
 }
 
-/// The leader forgets the node's acknowledgements. If the node crashed and did not know that it is behind, it would vote.
+/// A node persists its `behind` flag before it reports the data loss to the leader. Otherwise it could crash, forget the flag and vote.
 #[test]
 fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
     for message in [heartbeat(0, 90), Message::TimeoutNow { round: 0 }] {
@@ -146,7 +145,7 @@ fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
     }
 }
 
-/// The node grants the vote and learns of its loss in the same turn.
+/// A node grants a vote, and learns in the same turn that its data folder is an older copy. The vote must not be sent.
 #[test]
 fn a_node_that_learns_of_its_loss_takes_back_the_vote_that_it_was_about_to_give() {
     let mut cluster = Cluster::new(3);
@@ -156,13 +155,13 @@ fn a_node_that_learns_of_its_loss_takes_back_the_vote_that_it_was_about_to_give(
     assert_eq!(cluster.sent(), []);
 }
 
-/// The node receives the entries, but its disk does not write them. After a crash they would be missing again.
+/// A restored node stays behind while the missing entries are only in memory, because a crash would lose them again.
 #[test]
 fn a_restored_voter_is_behind_until_the_missing_entries_are_on_its_disk() {
     let mut cluster = restored();
     cluster.slow_disks.insert(id(2));
     cluster.tick(2);
-    // Node 2 writes down that it is behind, but none of the later entries.
+    // Node 2 persists its `behind` flag, but none of the entries that it receives afterwards.
     cluster.persist(2, 1);
     cluster.heal();
     cluster.tick(20);
@@ -174,8 +173,8 @@ fn a_restored_voter_is_behind_until_the_missing_entries_are_on_its_disk() {
     assert!(!cluster.raft(2).is_behind());
 }
 
-/// The acknowledgement was sent before the loss and arrives after the leader has heard of it. The leader believes it until the answer to
-/// the next heartbeat.
+/// An acknowledgement from before a node's data loss arrives after the report of the loss. The leader believes the acknowledgement only
+/// until the next heartbeat response, so the node still catches up.
 #[test]
 fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
     let mut cluster = restored();
@@ -215,8 +214,8 @@ fn a_late_answer_from_before_the_loss_does_not_end_it() {
     assert_eq!(cluster.raft(1).commit_index(), last);
 }
 
-/// The data folders of two of three nodes were deleted. A node that has more than the bootstrap entry does not believe a refusal: a hostile
-/// member could stop all others with it.
+/// Two of three nodes have lost their data folders, and a peer refuses their connections: they must not elect a leader. A node with more
+/// than the bootstrap entry ignores such a refusal, or a hostile member could stop all others.
 #[test]
 fn a_node_without_data_that_a_member_disowns_elects_nobody() {
     let mut cluster = Cluster::new(3);
@@ -233,7 +232,7 @@ fn a_node_without_data_that_a_member_disowns_elects_nobody() {
     assert!(!cluster.raft(2).is_behind());
 }
 
-/// A new leader does not know yet which entries of its log are committed, so the node must receive all of them.
+/// A new leader does not know yet which entries of its log are committed, so a restored voter must receive all of them.
 #[test]
 fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1], &[1, 1]]);
@@ -273,7 +272,7 @@ fn a_restored_voter_believes_the_leader_of_a_term_that_it_has_forgotten() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// The test cluster also checks that no node votes for two candidates in a term.
+/// A restored voter has forgotten its vote. After it has caught up, it must refuse other candidates of that term, even after a restart.
 #[test]
 fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     let mut cluster = restored_to_the_term_before();
@@ -286,7 +285,7 @@ fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     assert!(matches!(answers[0].message, Message::VoteResponse { granted: false, .. }));
 }
 
-/// A peer knows a newer start of the node. The leader was elected afterwards and cannot notice the loss itself.
+/// A peer reports that the node's data folder is an older copy. The node refuses to vote until it has caught up.
 #[test]
 fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     let mut cluster = Cluster::new(3);
@@ -301,8 +300,8 @@ fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     assert!(!cluster.raft(2).is_behind());
 }
 
-/// Q07: a node believes in its loss only if the leader shows the node's own seal. Otherwise a hostile member could take away the votes of
-/// all nodes.
+/// Q07: a node believes that it has lost entries only if the heartbeat carries the node's own keyed hash (seal). Otherwise a hostile member
+/// could stop all nodes from voting.
 #[test]
 fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     let mut cluster = Cluster::new(3);
@@ -326,8 +325,8 @@ fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// An answer about another loss, or about an entry that the node lacks, has no effect. During the first election timeout no answer has an
-/// effect, because there may be a newer leader that the node has not heard yet.
+/// A node stops being behind only if a heartbeat names its current loss number and an entry that it holds. It also waits for one election
+/// timeout first, because there may be a newer leader that it has not heard yet.
 #[test]
 fn only_the_answer_to_its_own_loss_ends_it() {
     let mut cluster = Cluster::new(3);
@@ -365,14 +364,14 @@ fn only_the_answer_to_its_own_loss_ends_it() {
     cluster.slow_disks.insert(id(2));
     cluster.ask(1, 2, 1, heartbeat(Some(Loss { number, through: last })));
     assert!(!cluster.raft(2).is_behind());
-    // Q24: an operator may restore the next node as soon as this status no longer shows the loss.
+    // Q24: the status shows `behind` until the cleared flag is durable, because an operator may then restore the next node.
     assert!(cluster.raft(2).status().behind, "after a crash now, the node would be behind again");
     cluster.persist(2, usize::MAX);
     assert!(!cluster.raft(2).status().behind);
 }
 
-/// The simulator found nodes whose disk held a vote for themselves that had never left (seeds 1797946500000408 and 1797946500000675): in the
-/// same turn the node had heard of its loss. Later the node had two votes in one term: this one and a forgotten one.
+/// Regression test: a node voted for itself and learned of its data loss in the same turn. It persisted the unsent vote, although it had
+/// given and forgotten another vote in that term. (Found by the simulator with seeds 1797946500000408 and 1797946500000675.)
 #[test]
 fn a_vote_that_was_dropped_with_the_promises_is_not_written() {
     let mut cluster = Cluster::new(3);
@@ -385,8 +384,8 @@ fn a_vote_that_was_dropped_with_the_promises_is_not_written() {
     assert_eq!(after.vote, None);
 }
 
-/// Both of two voters hold all committed entries, so the voter that is behind may vote for the other. Otherwise the cluster could never
-/// elect a leader again.
+/// With two voters each commit needs both, so the voter that is behind may vote for the other. Otherwise the cluster could never elect a
+/// leader again.
 #[test]
 fn of_two_voters_the_one_that_is_behind_elects_the_other() {
     let mut cluster = Cluster::new(2);
@@ -427,7 +426,7 @@ fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election
     }));
 }
 
-/// There is no peer that could know of a newer start.
+/// A single voter campaigns right after its start: it has no peer that could report that its data folder is an older copy.
 #[test]
 fn a_single_voter_does_not_wait() {
     let mut cluster = Cluster::new(1);

@@ -24,8 +24,8 @@ fn three_nodes_left_alone_elect_one_leader_and_commit() {
     }
 }
 
-/// The safety properties of the thesis (figure 3.2) while messages are lost, repeated and reordered, links are cut, nodes crash and lose
-/// data that is not durable, disks and state machines are slow, and limits are tiny. Then all faults end, and the cluster must commit.
+/// Checks the safety properties of the thesis (figure 3.2) while messages are lost, repeated and reordered, links are cut, nodes crash and
+/// lose data that is not durable, disks and state machines are slow, and limits are tiny. Then all faults end, and the cluster must commit.
 #[test]
 fn nothing_is_lost_or_doubled_whatever_the_network_and_the_disks_do() {
     let mut seen = [0; 7];
@@ -50,7 +50,7 @@ fn nothing_is_lost_or_doubled_whatever_the_network_and_the_disks_do() {
             *count += more;
         }
     }
-    // A run in which rare events do not happen proves little.
+    // Check that the runs reached each kind of rare event often enough. Otherwise they prove little.
     assert!(
         seen.iter().all(|count| *count > 100),
         "truncated, led, stepped down, read, overloaded, fetched, transferred: {seen:?}"
@@ -68,7 +68,7 @@ fn a_seed_gives_the_same_run_again() {
     }
 }
 
-/// One run: first with faults, then without.
+/// Runs a random cluster from `seed`: first with faults, then without.
 fn run(seed: u64) -> Cluster {
     let mut chance = Chance::new(seed);
     let count = [1, 2, 3, 3, 3, 4, 5, 5][chance.below(8)];
@@ -179,7 +179,7 @@ fn deliver_some(cluster: &mut Cluster, storm: &Storm, chance: &mut Chance) {
     }
 }
 
-/// A crash keeps the writes up to a random point, although they were not reported as durable.
+/// Restarts a stopped node, or may crash a running one. In a crash, a random prefix of the pending writes still reaches the disk.
 fn crash_or_restart(cluster: &mut Cluster, storm: &Storm, number: u64, chance: &mut Chance) {
     if !cluster.node(number).up {
         cluster.restart(number);
@@ -193,7 +193,7 @@ fn crash_or_restart(cluster: &mut Cluster, storm: &Storm, number: u64, chance: &
     }
 }
 
-/// All faults end. Within a bounded time one node leads, and all nodes have all committed entries.
+/// Ends all faults, and checks that within a bounded time one node leads, and all nodes have all committed entries.
 fn calm(cluster: &mut Cluster, seed: u64) {
     cluster.heal();
     cluster.slow_disks = BTreeSet::new();

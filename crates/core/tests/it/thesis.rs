@@ -170,7 +170,7 @@ fn s3_4_a_candidate_that_a_majority_refused_gives_up() {
     assert_eq!(cluster.raft(1).role(), Role::Follower);
 }
 
-/// R08 (d-engine #340): also if the logs do not agree and the request is refused.
+/// R08 (d-engine #340): a candidate follows a leader of its term, even if the logs do not agree and it rejects the append.
 #[test]
 fn s3_4_a_candidate_yields_to_a_leader_of_its_own_term() {
     for message in [
@@ -293,7 +293,7 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
     let mut logs = vec![leader];
     logs.extend(followers);
     let mut cluster = Cluster::of_terms(&logs);
-    // The leader was in term 7 before. It wins term 8 with the votes of a, b, e and f. The logs of c and d are newer.
+    // The leader was in term 7 before. It wins term 8 with the votes of the figure's followers a, b, e and f. The logs of c and d are newer.
     cluster.ask(2, 1, 7, Message::VoteResponse { granted: false, wall_ms: 0 });
     cluster.elect(1);
     assert_eq!(cluster.raft(1).term(), Term(8));
@@ -354,12 +354,13 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
     }
 }
 
-/// Figure 3.7 (figure 8 of the paper). T32 (CCF #4472), `OldTermCommittedByCount`.
+/// An entry of an older term can be on a majority and still be replaced: figure 3.7 (figure 8 of the paper). T32 (CCF #4472),
+/// `OldTermCommittedByCount`.
 #[test]
 fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
-    // (a), (b): n1 led term 2 and replicated 2:3 to n2; n5 led term 3 and holds 3:3.
+    // Figure 3.7 (a), (b): n1 led term 2 and replicated 2:3 to n2; n5 led term 3 and holds 3:3.
     let mut cluster = Cluster::of_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
-    // (c): n1 leads term 4 and replicates 2:3 to n3. Its own no-op is lost.
+    // Figure 3.7 (c): n1 leads term 4 and replicates 2:3 to n3. Its own no-op is lost.
     cluster.cut(5);
     cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0 });
     cluster.step(1, Input::Campaign);
@@ -375,13 +376,13 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     cluster.ask(2, 1, 4, Message::AppendResponse { matched: Index(3) });
     assert_eq!(cluster.terms(3), [0, 1, 2], "2:3 is on three of five");
     assert_eq!(cluster.raft(1).commit_index(), Index(0), "and not committed");
-    // (d): n1 crashes, n5 wins with the votes of n3 and n4, and 2:3 is replaced for good.
+    // Figure 3.7 (d): n1 crashes, n5 wins with the votes of n3 and n4, and 2:3 is replaced for good.
     cluster.crash(1);
     cluster.heal();
     cluster.cut(1);
     cluster.network.clear();
     cluster.ask(4, 5, 4, Message::VoteResponse { granted: false, wall_ms: 0 });
-    // The others have not heard a leader for an election timeout.
+    // Let an election timeout pass at n2, n3 and n4, so that they no longer consider n1 alive.
     for number in [2, 3, 4] {
         cluster.step(number, Input::Tick { elapsed: 10, wall_ms: 0 });
     }
@@ -392,7 +393,7 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     assert_eq!(cluster.raft(3).commit_index(), Index(4));
 }
 
-/// (e) of the same figure: an entry of the leader's own term commits the older one before it.
+/// Figure 3.7 (e) of the thesis: an entry of the leader's own term commits the older one before it.
 #[test]
 fn s3_6_2_an_entry_of_the_own_term_commits_all_before_it() {
     let mut cluster = Cluster::of_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
@@ -441,7 +442,7 @@ fn s3_7_a_follower_that_was_down_is_brought_up_to_date() {
     assert_eq!(cluster.raft(3).status().applied, Index(22));
 }
 
-/// R57, `PromiseBeforeFsync`, `VoteNotPersisted`: no promise leaves before the data is on disk.
+/// R57, `PromiseBeforeFsync`, `VoteNotPersisted`: no vote or acknowledgement is sent before the data is on disk.
 #[test]
 fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
     let mut cluster = Cluster::new(3);

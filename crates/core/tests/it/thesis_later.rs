@@ -26,8 +26,8 @@ fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
     assert!(leaders == [2] || leaders == [3], "those who hear each other go on: {leaders:?}");
 }
 
-/// The leader's disk hangs while its network works. Without this rule it would stay in office and answer no client. A cluster of two voters
-/// needs both of them, so there the leader stays.
+/// A leader whose disk hangs gives up the leadership, because it can answer no client. In a cluster of two voters the leader stays, because
+/// the other voter is no quorum alone.
 #[test]
 fn s6_2_a_leader_whose_own_disk_stands_makes_room_where_the_others_are_a_quorum() {
     let mut cluster = Cluster::new(3);
@@ -60,7 +60,7 @@ fn s6_2_a_leader_whose_own_disk_stands_makes_room_where_the_others_are_a_quorum(
     assert_eq!(cluster.leaders(), [1]);
 }
 
-/// R04 (openraft #2080): a leader that reaches only the node between two halves makes room for a node that reaches a majority.
+/// R04 (openraft #2080): a leader reaches only one of four followers. It steps down, so that the followers can elect another leader.
 #[test]
 fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_another() {
     let mut cluster = Cluster::new(5);
@@ -140,7 +140,7 @@ fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     assert_eq!(cluster.node(1).reads, [(7, Index(2))]);
 }
 
-/// R35, `ReadWithoutRound`.
+/// R35, `ReadWithoutRound`: an isolated leader cannot confirm a read with a quorum, so it must not answer the read.
 #[test]
 fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -260,7 +260,7 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     assert!(other.raft(2).term() > Term(9));
 }
 
-/// T2, T11: a node really stood for election and has a higher term than the present leader. The cluster takes it back.
+/// T2, T11: an isolated node has raised its term above the leader's. After it reconnects, all nodes agree on one leader again.
 #[test]
 fn s9_6_a_node_of_a_higher_term_and_a_leader_find_together() {
     let mut cluster = Cluster::new(3);
@@ -306,7 +306,7 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
     assert_eq!(cluster.raft(1).status().applied, Index(3));
 }
 
-/// R22 (openraft #2118), T29 (etcd #14370).
+/// R22 (openraft #2118), T29 (etcd #14370): the leader's own copy of an entry counts for the commit only once it is durable.
 #[test]
 fn s10_2_1_a_leader_counts_itself_only_once_its_own_write_is_durable() {
     let mut cluster = Cluster::new(3);
@@ -357,7 +357,7 @@ fn s10_2_2_a_leader_sends_on_before_earlier_messages_are_answered() {
     assert_eq!(cluster.raft(1).commit_index(), Index(4), "whatever order they come in");
 }
 
-/// Timestamps are the only clock for `apply`. They never fall, whatever clocks the leaders have.
+/// Timestamps are the only clock for `apply`. They never fall, even if the leaders' clocks go backwards.
 #[test]
 fn s6_3_timestamps_never_fall_along_the_log() {
     let mut cluster = Cluster::new(3);

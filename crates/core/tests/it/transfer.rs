@@ -40,8 +40,8 @@ fn s3_10_the_leadership_moves_at_once_to_a_node_that_has_caught_up() {
     }
 }
 
-/// T12: a successor that lacks entries would lose its election, and the cluster would have no leader. So it is told to stand only once its
-/// log is complete, and meanwhile no entries are added.
+/// T12: a successor that lacks entries would lose its election, and the cluster would have no leader. So the leader sends it `TimeoutNow`
+/// only once the successor's log is complete, and meanwhile no entries are added.
 #[test]
 fn s3_10_the_successor_is_brought_up_to_date_before_it_is_told() {
     let mut cluster = led_by_one();
@@ -108,7 +108,7 @@ fn s3_10_a_transfer_that_cannot_be_is_refused_with_the_reason() {
     assert_eq!(refused(&mut alone, 1, None), ClusterRefusal::NobodyElse);
 }
 
-/// No node is chosen that was not heard within an election timeout, because it may be down.
+/// The leader does not choose a successor that has been silent for an election timeout, because that node may be down.
 #[test]
 fn s3_10_a_successor_is_chosen_among_those_that_are_heard() {
     let mut cluster = led_by_one();
@@ -138,7 +138,7 @@ fn s3_10_only_the_leader_that_is_followed_can_ask_for_an_election() {
     assert_eq!(cluster.ask(1, 2, 0, Message::TimeoutNow { round: 1 }), []);
     assert_eq!(cluster.leaders(), [1]);
     assert_eq!(cluster.raft(2).role(), Role::Follower);
-    // A repeated message has no effect, because the first one has moved the node to another term.
+    // A repeated `TimeoutNow` has no effect, because the first one has moved the node to another term.
     cluster.step(1, Input::Transfer { ticket: 7, to: Some(id(2)) });
     let word = cluster.sent().pop().expect("the successor is told");
     cluster.deliver(word.clone());

@@ -27,7 +27,7 @@ fn open(bytes: &[u8]) -> Result<SnapshotFile<SimDisk>, LogError> {
     SnapshotFile::open_backup(&disk, NAME, Level::FIRST)
 }
 
-/// The offset and the reason of the damage.
+/// Checks `bytes` as a backup, expects damage, and returns its offset and description.
 fn damage(bytes: &[u8]) -> (usize, String) {
     match open(bytes).and_then(|file| file.check()) {
         Err(LogError::Corrupt { file, offset, what }) if file == NAME => {

@@ -1,5 +1,5 @@
 //! The file CLOSED: the next start notices if the disk lost data while the node was stopped. If the file itself is
-//! lost, only this proof is missing.
+//! lost, the log still opens, without this check.
 
 use quorate_core::types::{EntryId, NodeId};
 use quorate_log::inspect::{FindingState, inspect};
@@ -18,7 +18,7 @@ fn identity(disk: &SimDisk) -> Result<Identity<SimDisk>, LogError> {
     Ok(Identity::open_or_create(&dir, Wanted { cluster: CLUSTER, node: NodeId::new(1) }, 7)?.0)
 }
 
-/// A node of three segments that was stopped in order twice; its files after the first stop and after the second.
+/// Writes a log of three segments with two clean shutdowns. Returns the disk after the first shutdown and after the second.
 fn stopped_twice() -> (SimDisk, SimDisk) {
     let disk = SimDisk::new(Rng::new(1));
     let mut known = identity(&disk).unwrap();
@@ -44,7 +44,7 @@ fn put_back(disk: &SimDisk, before: &SimDisk, name: &str) {
     disk.plant(name, &before.contents(name).unwrap());
 }
 
-/// Asserts that both kinds of log refuse the folder, with these words.
+/// Asserts that opening the log fails with and without `opens_damaged`, and that the errors and `inspect` report `words`.
 fn check_refused(disk: &SimDisk, words: &str) {
     for opened in [
         open(&disk.fork(Rng::new(1)), SEGMENT_BYTES).map(|_| ()),
@@ -68,7 +68,7 @@ fn an_older_copy_of_the_last_segment_is_missed_after_an_orderly_stop() {
     let (before, disk) = stopped_twice();
     put_back(&disk, &before, LAST_SEGMENT);
     check_refused(&disk, "but CLOSED says that this was durable");
-    // An older copy of the whole folder cannot be detected here.
+    // The log alone cannot detect that the whole folder is an older copy.
     let (_, stored) = open(&before, SEGMENT_BYTES).unwrap();
     assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 13), vote(12, 1)));
 }
@@ -115,13 +115,13 @@ fn an_older_copy_of_peers_is_missed_and_a_missing_one_too() {
     check_refused(&disk, "lacks peers that were known");
     disk.uproot("PEERS");
     assert!(matches!(identity(&disk), Err(LogError::Corrupt { file, .. }) if file == "PEERS"));
-    // A peer that was added after the log was closed is no contradiction.
+    // The log still opens if a peer was added to PEERS after the log was closed.
     let (_, disk) = stopped_twice();
     identity(&disk).unwrap().remember(NodeId::new(4), 44, START).unwrap();
     assert!(open(&disk, SEGMENT_BYTES).is_ok());
 }
 
-/// An older copy of the folder shows by its number that it is older. The peer is an old acquaintance from the second start on.
+/// Peers recognise an older copy of a folder by its start number. So the number must rise even if the node meets only known peers.
 #[test]
 fn each_start_that_a_peer_has_seen_gives_the_next_start_a_higher_number() {
     let disk = SimDisk::new(Rng::new(1));
@@ -165,7 +165,7 @@ fn closed_is_durably_gone_before_the_first_change_and_not_before() {
         assert!(FILES.iter().all(|name| disk.contents(name).is_none()));
         open(&disk, SEGMENT_BYTES).unwrap();
     }
-    // The file does not mention snapshots: a node may take one after the log was closed.
+    // The file CLOSED does not mention snapshots: a node may take one after the log was closed.
     let (_, disk) = stopped_twice();
     take(&disk, EntryId::new(1, 14), 100).unwrap();
     assert_eq!(open(&disk, SEGMENT_BYTES).unwrap().1.snapshot, Some(covers(EntryId::new(1, 14))));

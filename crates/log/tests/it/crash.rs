@@ -36,7 +36,7 @@ impl Model {
         self.states.last().unwrap()
     }
 
-    /// A write of one to three contents, and in most cases a sync.
+    /// Writes a batch of one to three random writes, and in most cases syncs it.
     fn step(&mut self, log: &mut Log<SimDisk>, rng: &mut Rng) -> Result<(), LogError> {
         let mut state = self.last().clone();
         let parts: Vec<(Option<HardState>, Vec<Entry>)> =

@@ -11,7 +11,7 @@ use quorate_sim::rng::Rng;
 
 use crate::kit::{CLUSTER, START, command, commands, members, open, options, persist, vote};
 
-/// A log of three segments, all durable, with a truncation, votes and a payload of zeros.
+/// An intact log of three segments, all durable, with a truncation, votes and a payload of zeros.
 fn sound() -> (SimDisk, Stored) {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();
@@ -52,7 +52,7 @@ fn changed(name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<Stored, LogE
     open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored)
 }
 
-/// Asserts that opening failed because of damage in this file at this offset, with these words.
+/// Asserts that opening failed because of damage in `file` at `offset`, with a description that contains `words`.
 fn check_damage(result: Result<Stored, LogError>, file: &str, offset: u64, words: &str) {
     match result {
         Err(LogError::Corrupt { file: found, offset: at, what }) => {
@@ -152,7 +152,7 @@ fn a_hole_that_a_later_batch_calls_durable_is_damage() {
     check_damage(hole, &segment(3), SECTOR as u64, "says that this was durable");
 }
 
-/// Case D12 (T83): the disk wrote the last batch to a wrong place of the segment.
+/// Case D12 (T83): the disk wrote the last batch to a wrong offset of the segment.
 #[test]
 fn a_misplaced_batch_is_damage() {
     let (disk, _) = sound();
@@ -308,7 +308,7 @@ fn a_sync_that_did_nothing_is_noticed_when_the_log_went_on() {
     assert!(noticed > 5, "{noticed}");
 }
 
-/// A refused start changes nothing on the disk: the next start is refused with the same words.
+/// A refused start changes nothing on the disk: the next start is refused with the same message.
 #[test]
 fn a_refused_log_is_left_as_it_was_and_inspect_finds_the_same() {
     let (disk, _) = sound();

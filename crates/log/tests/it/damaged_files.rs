@@ -1,9 +1,9 @@
-//! A thousand random damages to the files of stopped nodes. After each, the start must not lose acknowledged data
-//! silently, and must not be unsafe. The log writes the folders on the operating system's disk, with rotation,
-//! truncation, votes, snapshots, compaction and installs; the oracle knows the acknowledged data.
+//! Damages the files of stopped nodes at random, a thousand times. No start may then lose acknowledged data silently or
+//! be unsafe. The files come from a log on the real disk, with rotation, truncation, votes, snapshots, compaction and
+//! installs. `oracle.rs` compares each start with the acknowledged data.
 //!
-//! `cargo test -p quorate-log --test it damaged_files -- --nocapture` prints how each kind of damage ended. `QUORATE_DAMAGES=20` in front
-//! of it does twenty times as much, with other seeds too.
+//! `cargo test -p quorate-log --test it damaged_files -- --nocapture` prints how each kind of damage ended. With
+//! `QUORATE_DAMAGES=20` the tests make twenty times as many runs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -156,7 +156,7 @@ fn damage(files: &mut Files, older: &[(String, Vec<u8>)], way: Damage, rng: &mut
     let name = names[pick(rng, names.len())].clone();
     let bytes = files.get_mut(&name).unwrap();
     let before = bytes.clone();
-    // Most of a small segment is empty: three of four damages go to written bytes.
+    // Most of a small segment is empty. So three of four runs choose only among the written sectors.
     let written = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0));
     let sectors = bytes.len().div_ceil(SECTOR);
     let area = if rng.chance(750) { written.map_or(1, |last| last + 1) } else { sectors };
@@ -199,7 +199,7 @@ fn damage(files: &mut Files, older: &[(String, Vec<u8>)], way: Damage, rng: &mut
     *bytes != before
 }
 
-/// The results of the runs.
+/// The number of runs for each kind of damage and each outcome.
 #[derive(Default)]
 struct Table(BTreeMap<(String, String), u64>);
 
@@ -220,8 +220,8 @@ impl Table {
     }
 }
 
-/// Damages folders, `damages` times at once, and starts a node on each. Panics at the first silent loss or unsafe
-/// start.
+/// In each run, applies `damages` random faults to a copy of a folder and starts a node on it. Panics at the first
+/// silent loss or unsafe start.
 fn run(folders: &[Folder], runs: u64, damages: usize, seed: u64) -> Table {
     let (mut table, place) = (Table::default(), Place::new());
     let times = std::env::var("QUORATE_DAMAGES").ok().and_then(|times| times.parse().ok()).unwrap_or(1);

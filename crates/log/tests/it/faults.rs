@@ -1,4 +1,4 @@
-//! The log on a disk that fails or fills up, and its answers to readers while it goes on.
+//! Tests of the log on a disk that fails or fills up, and of reads while the log is written.
 
 use std::thread;
 
@@ -78,7 +78,7 @@ fn a_full_disk_is_told_apart_leaves_the_log_as_it_was_and_votes_still_fit() {
         !disk.names().iter().any(|name| name.ends_with(".tmp")),
         "what was taken of the last space is given back"
     );
-    // The write with this number was refused, and hard state has reserved space.
+    // The refused write has not used up its number. A vote still fits, because each segment reserves space for hard state.
     persist(&mut log, number, Some(vote(2, 2)), &[]).unwrap();
     disk.heal();
     persist(&mut log, number + 1, None, &commands(2, last + 1..=last + 5)).unwrap();
@@ -140,7 +140,7 @@ fn more_terms_than_a_footer_names_and_a_batch_larger_than_a_segment_are_kept() {
     assert_eq!(read, [command(100, 101, 100_000)]);
 }
 
-/// The window that recovery returns is bounded, and always holds the last entry.
+/// Recovery returns only as many of the newest entries as fit into `window_bytes_max`, but always the last entry.
 #[test]
 fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
     let disk = sim();
@@ -256,7 +256,7 @@ fn a_failed_read_at_a_start_is_not_called_damage() {
         repaired: &[],
         entries: &[],
     };
-    // The new segment has its name, and the file LOG does not name it yet.
+    // Interrupts the install after the new segment was renamed into place, and before the file LOG refers to it.
     disk.inject(Fault::SyncError, 3);
     assert!(matches!(log.write(&[install]), Err(LogError::Io { .. })));
     drop(log);

@@ -52,7 +52,7 @@ fn founding(stored: &Stored) -> Founding {
     founding_after(stored.last)
 }
 
-/// The founding entry after this one.
+/// The data for a new cluster of one node, whose membership entry follows the entry `last`.
 pub(crate) fn founding_after(last: EntryId) -> Founding {
     let id = EntryId { term: Term(9), index: last.index.next() };
     let members = Membership { id_given: 3, ..Membership::of_voters([FOUNDER.node]) };
@@ -120,7 +120,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         let held = &held[held.len() + 1 - copied.len()..];
         for (copied, held) in copied.iter().zip(held) {
             assert_eq!(copied.id, held.id);
-            // Q25: a node that joined refused new members that do not follow from the old ones.
+            // Regression test: a joining node refused a log whose new membership was no valid change of the old one (Q25).
             match &copied.payload {
                 Payload::Membership(named) => assert_eq!(named, members),
                 Payload::Noop | Payload::Command(_) => assert_eq!(copied, held),

@@ -1,6 +1,6 @@
 //! A full disk does not stop the node. Each operation that needs space may fail; then it leaves the old files
-//! unchanged, frees the space that it took, and succeeds when it is repeated with enough space. The log takes term
-//! and vote all the time. Each such operation is refused once, and the power fails after each later change and sync.
+//! unchanged, frees the space that it took, and succeeds when it is repeated with enough space. The log still writes
+//! term and vote. The tests fail each such operation once, and cut the power after each later change and sync.
 
 use std::io::Write;
 
@@ -65,8 +65,8 @@ fn fill_half(log: &mut Log<SimDisk>, last: &mut u64) -> u64 {
     }
 }
 
-/// If there is no space to prepare the next segment, the log continues without that, and asks again in the next segment. A prepared segment has
-/// its space, so the log can use it when the disk is full.
+/// If the disk has no space to prepare the next segment, the log continues, and asks again one segment later. A
+/// prepared segment is already allocated, so the log can use it when the disk is full.
 #[test]
 fn a_segment_is_prepared_while_there_is_room() {
     let disk = sim();
@@ -97,7 +97,7 @@ fn a_segment_is_prepared_while_there_is_room() {
     assert_eq!(stored.last, EntryId::new(1, last));
 }
 
-/// From 8 KiB on, a segment reserves space for a vote.
+/// A segment of 8 KiB or more reserves space for a vote.
 #[test]
 fn every_segment_keeps_room_for_a_vote() {
     for segment_bytes in [8192, 16 << 10, 64 << 10] {
@@ -165,7 +165,7 @@ fn an_install_that_finds_no_room_is_finished_later_and_a_crash_on_the_way_leaves
             let _ = install_on_a_full_disk(&disk, skipped);
             disk.heal();
             disk.crash();
-            // A log whose creation was interrupted is created again. Any other log opens with one of the two states.
+            // A log whose creation was interrupted is created again. Any other log opens with the state before or after the install.
             let (_, stored) = open(&disk, 4096).unwrap_or_else(|error| panic!("{skipped}, {stop}: {error}"));
             let snapshot = newest(&disk).map(|(last, _)| last);
             assert_eq!(stored.snapshot.map(|meta| meta.last), snapshot, "{skipped}, {stop}");

@@ -20,12 +20,12 @@ use quorate_sim::rng::Rng;
 /// The cluster of all tests.
 pub(crate) const CLUSTER: ClusterId = ClusterId(*b"cluster of tests");
 
-/// A log of three members with segments of this length.
+/// The options for a log of a cluster with three members.
 pub(crate) fn options(segment_bytes: u64) -> LogOptions {
     LogOptions { segment_bytes, ..LogOptions::new(CLUSTER, Some(members())) }
 }
 
-/// The members of all tests.
+/// The membership that all tests use: the voters 1, 2 and 3.
 pub(crate) fn members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId::new))
 }
@@ -47,7 +47,7 @@ pub(crate) fn commands(term: u64, indices: std::ops::RangeInclusive<u64>) -> Vec
     indices.map(|index| command(term, index, 100)).collect()
 }
 
-/// Term and vote.
+/// A hard state with a vote for `node` in `term`; node 0 means no vote.
 pub(crate) fn vote(term: u64, node: u64) -> HardState {
     HardState { term: Term(term), vote: NodeId::checked(node), behind: false }
 }
@@ -105,7 +105,7 @@ pub(crate) struct Workload<M> {
 }
 
 impl<M> Workload<M> {
-    /// Runs the workload with a seed on a new disk until the disk stops or the log is closed in order.
+    /// Runs the workload with a seed on a new disk until the disk stops or the log is closed cleanly.
     pub(crate) fn run(self, mut model: M, seed: u64, stop_after: Option<u64>) -> (SimDisk, M) {
         let disk = SimDisk::new(Rng::stream(seed, "disk"));
         let mut rng = Rng::stream(seed, "workload");
@@ -114,7 +114,7 @@ impl<M> Workload<M> {
         }
         if let Ok(mut log) = (self.reopen)(&mut model, &disk) {
             let done = (0..self.steps).all(|_| (self.step)(&mut model, &mut log, &mut rng).is_ok());
-            // If the disk stops while the log is being closed, it has lost nothing.
+            // A crash during `close` loses no synced write, so its error is ignored.
             let _ = if done { log.close() } else { Ok(()) };
         }
         (disk, model)
@@ -140,7 +140,7 @@ pub(crate) fn covers(last: EntryId) -> SnapshotMeta {
     }
 }
 
-/// The state of `len` bytes in the tests' snapshots.
+/// The deterministic content, `len` bytes long, of a test snapshot that ends with the entry `last`.
 pub(crate) fn state(last: EntryId, len: usize) -> Vec<u8> {
     (0..len)
         .map(|at| u8::try_from((at as u64 * 7 + last.index.0 * 3 + last.term.0) % 256).expect("below 256"))
@@ -189,5 +189,5 @@ pub(crate) fn pieces_of(last: EntryId, len: usize) -> Vec<Bytes> {
 /// The length of a piece in the tests.
 pub(crate) const PIECE_BYTES: usize = 700;
 
-/// The start that peers show in tests for which it does not matter.
+/// The `StartId` of peers in tests that do not depend on its value.
 pub(crate) const START: StartId = StartId { number: 1, value: 1 };

@@ -26,11 +26,11 @@ pub(crate) struct Truth {
 /// The permitted results of a start.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Outcome {
-    /// Everything is there, without a message.
+    /// The log opens with all data and reports no damage.
     Whole,
-    /// Everything is there, and damage is reported.
+    /// The log opens with all data and reports damage.
     Told,
-    /// Entries are listed as damaged, or the state is lost.
+    /// The log opens and reports damaged entries or a lost snapshot.
     Listed,
     /// The node does not start.
     Refused,
@@ -68,7 +68,7 @@ impl Truth {
         if outcome == Outcome::Whole {
             return Ok(outcome);
         }
-        // Once more, on the files that the first start has repaired.
+        // Writes copies of the damaged entries and one new entry, then opens and checks the log again.
         let failed = |error: LogError| format!("after the start: {error}");
         let repaired: Vec<Entry> = stored.damaged.iter().map(|id| self.entry(id.index).clone()).collect();
         let next = command(self.last().term.0, self.last().index.0 + 1, 77);
@@ -223,7 +223,7 @@ impl Truth {
                 }
                 next = index.plus(wanted.len() as u64);
             }
-            // Each damaged entry, and some intact ones as the beginning of a read.
+            // Begins a read at each damaged entry, and at every seventh intact entry.
             index = if next == index { index.next() } else { Index(next.0.min(index.0 + 7)) };
         }
         Ok(())

@@ -15,7 +15,7 @@ use crate::kit::{
 };
 use crate::oracle::{INCARNATION, Outcome, Truth};
 
-/// A log of three segments with a truncation, votes, a membership and a payload of zeros; closed in order if `closed`.
+/// A log of three segments with a truncation, votes, a membership and a payload of zeros; closed cleanly if `closed`.
 fn sound(closed: bool) -> (SimDisk, Truth) {
     let disk = SimDisk::new(Rng::new(1));
     let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
@@ -65,14 +65,14 @@ fn places(disk: &SimDisk) -> Vec<(String, usize, String)> {
     places
 }
 
-/// The place of the record whose description begins with these words.
+/// The file and the offset of the last record whose description begins with `words`.
 fn place(disk: &SimDisk, words: &str) -> (String, usize) {
     let mut found = places(disk).into_iter().filter(|(_, _, what)| what.starts_with(words));
     let (file, at, _) = found.next_back().unwrap_or_else(|| panic!("no {words}"));
     (file, at)
 }
 
-/// Flips a bit at each of these places.
+/// Flips one bit at each given file and offset.
 fn flip(disk: &SimDisk, places: &[(String, usize)]) {
     for (file, at) in places {
         let mut bytes = disk.contents(file).unwrap();
@@ -81,7 +81,7 @@ fn flip(disk: &SimDisk, places: &[(String, usize)]) {
     }
 }
 
-/// Starts on the damaged files: exactly these entries are lost, and all others are intact.
+/// Opens the damaged log and asserts that exactly the entries `lost` are lost, and that all others are intact.
 fn check(disk: &SimDisk, truth: &Truth, lost: &[(u64, u64)]) {
     let (_, stored) = open_damaged(&disk.fork(Rng::new(1)), SEGMENT_BYTES).unwrap();
     let lost: Vec<EntryId> = lost.iter().map(|(term, index)| EntryId::new(*term, *index)).collect();
@@ -101,7 +101,7 @@ fn an_entry_whose_record_is_damaged_is_listed_and_all_others_are_served() {
             ("membership 2:10", vec![(2, 10)]),
             ("command 3:11", vec![(3, 11)]),
             ("command 3:16", vec![(3, 16)]),
-            // An entry that was truncated later is not needed. The footer also holds term and vote.
+            // Damage to these records loses nothing: entry 1:7 was truncated later, and the footer repeats term and vote.
             ("command 1:7", vec![]),
             ("hard state t4", vec![]),
             ("hard state t3", vec![]),
@@ -153,8 +153,8 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
         bytes[start + sector * SECTOR..][..SECTOR].fill(0);
         disk.plant(&file, &bytes);
         let outcome = truth.check(&disk, SEGMENT_BYTES);
-        // If a start record or a footer is damaged and no entry is lost, a log that must be intact still refuses to
-        // open.
+        // The first two sectors hold entries, which are listed as lost. The third is the footer: its damage is only
+        // reported.
         let wanted = [Outcome::Listed, Outcome::Listed, Outcome::Told][sector];
         assert_eq!(outcome, Ok(wanted), "sector {sector}");
     }
@@ -169,8 +169,8 @@ fn what_stands_behind_the_end_of_a_log_that_was_closed_means_nothing() {
     let (disk, _) = sound(false);
     let bytes = disk.contents(&segment(3)).unwrap();
     let end = (bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1).next_multiple_of(SECTOR);
-    // Directly after the end, a log that was not closed may continue. Bytes further away are removed like a torn
-    // tail.
+    // Without a clean shutdown, a stray byte directly after the end may be a damaged batch, so the log is refused.
+    // Bytes further away are removed like a torn tail.
     for (at, closed, wanted) in [
         (end + 7, true, Outcome::Told),
         (end + 7, false, Outcome::Refused),
@@ -185,7 +185,7 @@ fn what_stands_behind_the_end_of_a_log_that_was_closed_means_nothing() {
     }
 }
 
-/// T83: damage before the end may be the last batch, written to a wrong place.
+/// T83: the disk writes the last batch to a wrong offset, perhaps over older batches. The loss must not go unnoticed.
 #[test]
 fn a_write_that_went_elsewhere_in_its_segment_is_never_lost_silently() {
     let (mut ended, mut behind) = (BTreeMap::new(), 0);
@@ -260,8 +260,8 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
     check(&disk, &truth, &[(2, 6), (3, 12)]);
 }
 
-/// Q26: a later batch, or CLOSED, proved that a damaged batch was durable. A start removes such a proof: it cuts a torn tail, and the first write removes
-/// CLOSED. The next start must not take the damaged batch for a torn tail.
+/// Q26: only a later batch or the file CLOSED proves that a damaged batch was durable. A start may remove that later batch as a torn
+/// tail, and the first write removes CLOSED. The next start must still not treat the damaged batch as a torn tail.
 #[test]
 fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
     for closed in [false, true] {
@@ -367,7 +367,7 @@ fn a_lost_snapshot_is_said_and_one_from_a_peer_takes_its_place_without_cutting_t
         );
         assert!(stored.snapshot.is_none() && !log.notes().is_empty());
         drop(log);
-        // The next start finds the same, and then a peer offers a snapshot that is older than the lost one.
+        // The next start reports the lost snapshot again. Then a peer offers a snapshot that is older than the lost one.
         let (mut log, stored) = open_damaged(&disk, 4096).unwrap();
         assert_eq!(stored.snapshot_lost, Some(known));
         let last = EntryId::new(1, base.index.0 + 2);
@@ -400,7 +400,7 @@ fn an_older_snapshot_that_meets_the_log_is_used_instead_of_a_damaged_one() {
     assert_eq!((stored.snapshot, stored.snapshot_lost), (Some(covers(EntryId::new(1, 30))), None));
     assert_eq!(stored.base, base);
     assert!(log.notes()[0].contains("piece"), "{:?}", log.notes());
-    // Without any snapshot, the log is sufficient if it reaches back to its beginning.
+    // A log that was never compacted needs no snapshot.
     let (disk, truth) = sound(false);
     take(&disk, EntryId::new(2, 8), 400).unwrap();
     flip(&disk, &[("snapshot/0000000000000008-0000000000000002.taken".to_owned(), 530)]);

@@ -12,8 +12,8 @@ use quorate_sim::rng::Rng;
 
 use crate::kit::{Workload, command, covers, crash, members, newest, open, receive, state, take, vote};
 
-/// The content of the log without any compaction. Entries that an install covers stand for others that this node
-/// never received.
+/// The expected content of the log, as if it were never compacted. The entries that a received snapshot covers are
+/// placeholders.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct State {
     pub(crate) hard_state: HardState,
@@ -125,7 +125,7 @@ impl Model {
         let hard_state = vote(term, rng.below(4));
         state.entries.truncate(usize::try_from(from - 1).unwrap());
         state.entries.extend((from..=through).map(|index| command(term, index, 0)));
-        // Once the snapshot has its name, a start completes the install with the term and the vote that it finds.
+        // If a crash comes after the snapshot was renamed, the next start completes the install with its term and without a vote.
         assert!(self.states.iter().all(|before| before.hard_state.term.0 < term));
         self.states.push(State { hard_state: vote(term, 0), ..state.clone() });
         state.hard_state = hard_state;
@@ -283,8 +283,8 @@ fn rounds_of_failing_disks_and_crashes_keep_snapshot_and_log_together() {
             }
             drop(log);
             disk.heal();
-            // Or only the process ends: then the system still shows names and bytes that a failed sync did not make
-            // durable.
+            // In some rounds the power stays on and only the process ends. Then the system still shows names and bytes
+            // that a failed sync did not make durable.
             if way == 2 || rng.chance(400) {
                 crash(&disk, rng.below(4));
             }

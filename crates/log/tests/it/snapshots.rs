@@ -127,7 +127,7 @@ fn a_snapshot_arrives_in_pieces_that_are_checked_and_resumed_and_never_mixed() {
     assert!(matches!(Incoming::begin(&disk, options, &header.into()), Err(LogError::Corrupt { .. })));
 }
 
-/// A header from a peer had no length limit, but a header in a file has one: the node installed such a snapshot and could not open it again.
+/// Regression test: the length limit of a header applied only to files. So a node installed a received snapshot that it could not open again.
 #[test]
 fn a_header_that_no_start_could_read_is_refused_when_it_arrives() {
     let disk = sim();

@@ -5,7 +5,7 @@ use quorate_machine::{Command, Limits, Take};
 use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver};
 use crate::support::{Driver, told};
 
-/// An instance can only be created while there is room, but existing ones can always finish.
+/// At the memory limit no new instance can be created, but existing instances can still finish.
 #[test]
 fn a_full_state_takes_no_more_instances() {
     let mut driver = Driver::new(Limits { bytes_max: 20_000, ..Limits::default() });
@@ -31,7 +31,7 @@ fn a_full_state_takes_no_more_instances() {
     assert!(create(&mut driver, "more", r#"{"customer":"c1"}"#).starts_with("created"));
 }
 
-/// A thousand instances whose guards cost much must not stop all other commands.
+/// A thousand instances with expensive guards must not block all other commands.
 #[test]
 fn a_command_stops_before_its_expressions_cost_too_much() {
     let mut driver = Driver::new(Limits::default());
@@ -104,7 +104,7 @@ fn a_context_has_a_limited_size() {
     );
 }
 
-/// An older version has no limit, but its instances count.
+/// A state limit that a new version adds also counts the instances of older versions, which had no limit.
 #[test]
 fn a_new_limit_counts_the_instances_of_older_versions() {
     let mut driver = driver();

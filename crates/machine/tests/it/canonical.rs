@@ -32,7 +32,7 @@ type = "final"
     assert_eq!(definition.hash().to_string(), SHA_256_OF_EXPECTED);
 }
 
-/// The hash of the text above, computed by another program.
+/// The SHA-256 of the expected canonical text, computed by an independent program.
 const SHA_256_OF_EXPECTED: &str = "e9fd10a327685503b85ec7b5457ade1b0711f0dd366c9edc5b60b2728e493e57";
 
 #[test]

@@ -10,7 +10,7 @@ use quorate_replica::state_machine::StateMachine;
 use crate::snapshot::bytes_of;
 use crate::support::{Driver, told};
 
-/// The order of docs/machines.md.
+/// The example machine `order` from docs/machines.md.
 pub(crate) const ORDER: &str = include_str!("order.toml");
 pub(crate) const MINUTE_MS: u64 = 60_000;
 
@@ -26,7 +26,7 @@ pub(crate) fn create(driver: &mut Driver, id: &str, context: &str) -> String {
     told(&driver.apply(&Command::Create { machine, id, context }))
 }
 
-/// State, context and minutes left of an instance.
+/// The state and the context of an instance, and the minutes from its last transition to its deadline.
 pub(crate) fn look(driver: &Driver, id: &str) -> (String, String, Option<u64>) {
     let instance = driver.registry.instance("order", id).unwrap();
     let context = serde_json::Value::Object(instance.context).to_string();
@@ -190,7 +190,7 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
     ] {
         assert_eq!(take(&mut driver, state, event, condition), expected);
     }
-    // Their time is over before the next worker comes.
+    // The timeouts of the orders in `Packing` expire before the next `Take` command.
     driver.later_ms += 30 * MINUTE_MS;
     assert_eq!(take(&mut driver, "Packing", "ship", None), "nothing");
     assert_eq!(driver.registry.count("order").unwrap().states["Paid"], 3);
@@ -291,7 +291,7 @@ fn a_state_takes_no_more_instances_than_its_limit() {
     );
     assert_eq!(driver.line("propose shop/1 pack"), "Waiting -pack-> Packing r2");
     assert_eq!(driver.line("propose shop/2 pack"), full);
-    // The numbers are computed again after a restart.
+    // The counts for the state limits are rebuilt after a restart.
     let bytes = bytes_of(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(driver.line("propose shop/2 pack"), full);
@@ -340,7 +340,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     assert!(bytes_of(&driver.registry) == before && driver.registry.wake_at_ms() == next_ms);
 }
 
-/// An older release would decide otherwise.
+/// Below feature level 3, commands with contexts are refused, because nodes of an older release would apply them differently.
 #[test]
 fn below_its_feature_level_none_of_this_enters_the_state() {
     let mut driver = Driver::new(Limits::default());
@@ -349,7 +349,7 @@ fn below_its_feature_level_none_of_this_enters_the_state() {
     assert!(create(&mut driver, "1", "{}").starts_with("payload_invalid"), "not an unknown machine");
 }
 
-/// A plain model of one order.
+/// A simple reference model of one `order` instance, to compare with the registry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Model {
     state: &'static str,
@@ -385,7 +385,7 @@ impl Model {
         }
     }
 
-    /// Whether the event is possible.
+    /// Applies an event to the model. Returns whether the event was accepted.
     fn fire(&mut self, event: &str, amount: i64, now_ms: u64) -> bool {
         self.time_out(now_ms);
         let is_final = ["Shipped", "Expired", "Cancelled"].contains(&self.state);

@@ -1,4 +1,4 @@
-//! Pictures of machines.
+//! Tests of the diagrams of machines.
 
 use quorate_machine::diagram::{Counts, mermaid, svg};
 use quorate_machine::parse;
@@ -8,7 +8,7 @@ fn picture(text: &str) -> String {
     svg(&definition, &Counts::from([("Paid".to_owned(), 12)]))
 }
 
-/// The arrows of a machine with many ways lay on top of each other.
+/// Regression test: in the diagram of a machine with many transitions, the arrows overlapped.
 #[test]
 fn many_arrows_are_shown_as_a_table() {
     let few = "format = 1\nmachine = \"order\"\nversion = 1\ninitial = \"New\"\n[states.New]\non.pay = \"Paid\"\n[states.Paid]\non.undo = \"New\"\n";
@@ -36,7 +36,7 @@ fn many_arrows_are_shown_as_a_table() {
     );
 }
 
-/// A `#` was written as `#35#59;`.
+/// Regression test: a `#` was escaped twice, and became `#35#59;`.
 #[test]
 fn letters_with_a_meaning_in_mermaid_are_escaped_once() {
     let text = "format = 1\nmachine = \"order\"\nversion = 1\ninitial = \"New\"\n[context]\nname = { type = \"string\", default = \"\" }\n[states.New]\non.pay = { target = \"Paid\", guard = \"ctx.name == '#1;'\" }\n[states.Paid]\ntype = \"final\"\n";

@@ -35,7 +35,7 @@ fn every_definition_of_the_users_page_is_accepted_and_every_error_is_as_shown() 
     assert_eq!((accepted, refused), (5, 1));
 }
 
-/// The examples of rejections that are commands give the documented codes and messages.
+/// Each example command in the rejection table of `docs/machines.md` gives the documented code and message.
 #[test]
 fn every_example_of_a_rejection_is_rejected_as_the_page_shows() {
     let page = include_str!("../../../../docs/machines.md");
@@ -58,7 +58,7 @@ fn every_example_of_a_rejection_is_rejected_as_the_page_shows() {
     assert_eq!(tried, 9, "the page lost its examples");
 }
 
-/// A user did not find out how many instances a cluster can have.
+/// `docs/limits.md` must state the maximum numbers of instances and definitions.
 #[test]
 fn the_page_of_limits_names_those_of_the_registry() {
     let page = include_str!("../../../../docs/limits.md");

@@ -1,4 +1,4 @@
-//! The feed: every change is there once, in the order of the log, also after a restart.
+//! The feed contains every change exactly once and in log order, even after a restart.
 
 use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::HistoryKind;
@@ -9,7 +9,7 @@ use crate::contexts::{MINUTE_MS, create, driver};
 use crate::snapshot::bytes_of;
 use crate::support::{Driver, propose, told};
 
-/// An event in a few words.
+/// Formats an event as a short line for assertions.
 fn text(event: &FeedEvent) -> String {
     let name = |kind: HistoryKind| match kind {
         HistoryKind::Created { to } => format!("created {to}"),
@@ -27,7 +27,7 @@ fn text(event: &FeedEvent) -> String {
     format!("{index}.{sub} {}/{} {} r{}", event.machine, event.id, name(record.what), record.revision)
 }
 
-/// All events after a place, read in pages.
+/// All events after a position, read in pages.
 fn read(registry: &Registry, mut place: Place, filter: &EventFilter) -> Vec<String> {
     let mut all = Vec::new();
     loop {
@@ -40,7 +40,7 @@ fn read(registry: &Registry, mut place: Place, filter: &EventFilter) -> Vec<Stri
     }
 }
 
-/// The place of the first event that is kept.
+/// The oldest position with `sub` 0 from which the feed can be read.
 fn start(registry: &Registry) -> Place {
     let exists = |place: &Place| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
     (0..).map(|index| Place { index, sub: 0 }).find(exists).unwrap()
@@ -54,7 +54,7 @@ fn each_change_is_there_once_and_in_order() {
     }
     driver.line(r#"propose order/1 pay data={"amount":30}"#);
     assert!(driver.line("propose order/1 ship").starts_with("no_transition"));
-    // Both steps happen in one entry. Of a transaction that fails nothing may stay.
+    // Both steps of a transaction share one log entry. A failed transaction must leave no events in the feed.
     let pay = propose(r#"propose order/2 pay data={"amount":30}"#.strip_prefix("propose ").unwrap());
     let pack = propose("order/1 pack");
     let wrong = propose("order/1 ship2");
@@ -171,7 +171,7 @@ fn a_report_counts_only_until_an_operator_changes_the_hook() {
     assert!(matches!(driver.apply(&remove), Reply::Table(_)));
 }
 
-/// The memory of events that were taken back counts no longer.
+/// Events that were rolled back do not count towards the memory limit of the feed.
 #[test]
 fn a_failed_transaction_takes_no_room_from_other_events() {
     let mut driver = Driver::new(Limits { feed_bytes_max: 4_000, ..Limits::default() });
@@ -185,7 +185,7 @@ fn a_failed_transaction_takes_no_room_from_other_events() {
     assert_eq!(read(&driver.registry, first, &EventFilter::default()).len(), 1);
 }
 
-/// An entry can have several events, of which only the first ones are gone.
+/// A log entry can produce several events, and the feed may have evicted only some of them.
 #[test]
 fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     let mut driver = Driver::new(Limits { feed_bytes_max: 4_000, ..Limits::default() });
@@ -195,7 +195,7 @@ fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     for _ in 0..20 {
         driver.apply(&Command::Transact(round.map(propose).to_vec()));
     }
-    // Each event makes the oldest one go.
+    // The feed is full, so each new event evicts the oldest event.
     for step in round {
         if driver.registry.feed_start().unwrap().sub != 1 {
             driver.apply(&propose(step));
@@ -208,7 +208,7 @@ fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     assert_eq!(after(1).unwrap().events[0].place(), Place { sub: 2, ..gone });
 }
 
-/// A record of a snapshot has at most 64 KiB of events.
+/// A snapshot record holds about 64 KiB of events, so a larger feed needs several records.
 #[test]
 fn a_feed_of_several_records_is_restored() {
     let mut driver = Driver::new(Limits::default());
@@ -225,7 +225,7 @@ fn a_feed_of_several_records_is_restored() {
     assert_eq!((before.len(), before), (151, after));
 }
 
-/// The leader may still deliver for the old one.
+/// The leader may still report deliveries for a removed hook after a new hook with the same name was added.
 #[test]
 fn a_report_about_a_removed_hook_does_not_count_for_a_new_one_with_its_name() {
     let mut driver = Driver::new(Limits::default());

@@ -1,4 +1,5 @@
-//! Random expressions, payloads and conditions never cause a panic. `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it fuzz` plays more.
+//! Random expressions, payloads and conditions never cause a panic. To run more cases:
+//! `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it fuzz`.
 
 use quorate_api::proposal::Expect;
 use quorate_core::types::{EntryId, Index, Term};
@@ -39,7 +40,7 @@ fn play(random: &mut Random) -> bool {
     })
     .to_string();
     if random.below(5) == 0 {
-        // A fault at any place.
+        // Corrupt the source at a random position.
         let places: Vec<usize> = text.char_indices().map(|(at, _)| at).collect();
         let at = places[usize::try_from(random.below(places.len() as u64)).unwrap()];
         text.insert_str(at, random.pick(&["\"", "}", "[", "(", "\\", "é", "0", " && ", "."]));
@@ -86,7 +87,7 @@ fn any_value(random: &mut Random) -> Value {
     }
 }
 
-/// An expression of this type, in most cases without a fault.
+/// A random expression of the type `kind`. Most results are valid.
 fn expression(random: &mut Random, kind: &str, depth: u32) -> String {
     let leaf = match kind {
         "int" => random.pick(&["0", "7", "-1", "9223372036854775807", "ctx.n", "now", "ctx.o", "ctx.l[1]"]),

@@ -12,7 +12,7 @@ use crate::support::Driver;
 fn a_real_log_of_incidents_ends_in_the_states_that_an_independent_program_computed() {
     let rows = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/data/incidents-sample.csv"));
     check(rows, "incident.toml");
-    // A guard, data and a timeout do not change the way of these incidents.
+    // A variant of the definition with a guard, a context and a timeout must give the same counts.
     check(rows, "incident-counted.toml");
 }
 

@@ -1,4 +1,4 @@
-//! Instances that leave the path of their definition: migrations, states by force, deleted machines.
+//! Changes outside of normal transitions: migrations, forced states and the deletion of machines.
 
 use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, Registry};
@@ -8,7 +8,7 @@ use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver, look};
 use crate::snapshot::bytes_of;
 use crate::support::{Driver, told};
 
-/// The second version of a job: another name for a state, a new field, and another field instead of an old one.
+/// Version 3 of the machine `order`, which renames a state and replaces the field `amount` with `cents`.
 const NEXT: &str = r#"
 format = 1
 machine = "order"
@@ -60,7 +60,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
         migrate(&mut driver),
         "0 in version 2, 3 not; 1: after the migration ctx.cents would be invalid: it is missing: int"
     );
-    // A version that names version 1 leaves the one between them out.
+    // Version 3 has `migrate.from = 1`, so instances of version 1 skip version 2.
     assert_eq!(driver.define(NEXT), "order 3: new");
     let told = driver.registry.migration("order", 0).unwrap().rows;
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The faults and warnings of definitions in TOML and in JSON, with their places.
+//! The faults and warnings of definitions in TOML and in JSON, with their positions.
 
 use proptest::prelude::*;
 use quorate_machine::{Format, parse, parse_bytes};
@@ -500,7 +500,7 @@ fn an_array_of_one_transition_means_the_transition() {
 }
 
 proptest! {
-    /// A randomly changed source never causes a panic, and the places of its faults are inside the source.
+    /// A randomly changed source never causes a panic, and the positions of its faults are inside the source.
     #[test]
     fn a_damaged_source_is_answered(
         json in any::<bool>(),

@@ -1,4 +1,4 @@
-//! The table of principals: its rules, its feature level, and its place in a snapshot.
+//! The table of principals: its rules, its feature level, and its storage in snapshots.
 
 use quorate_api::access::Role;
 use quorate_machine::{AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, snapshot_totals};
@@ -7,7 +7,7 @@ use quorate_replica::state_machine::StateMachine;
 use crate::snapshot::bytes_of;
 use crate::support::{Driver, told};
 
-/// Adds a principal with one role. `token` 0: a certificate.
+/// Adds a principal with one role. If `token` is 0, the principal uses a certificate instead of a token.
 fn add(driver: &mut Driver, name: &str, token: u8, role: &str) -> String {
     let token = Some(Hash([token; 32])).filter(|_| token > 0);
     let principal = Principal { token, grants: vec![role.parse().unwrap()], key: None };
@@ -49,7 +49,7 @@ fn a_snapshot_has_the_principals_and_without_them_the_form_of_the_first_level() 
     assert!(restored.principals().is_empty());
     add(&mut driver, "ann", 1, "proposer:do");
     add(&mut driver, "bob", 0, "support");
-    // Each with and without a token, with and without a key.
+    // Cover all combinations: principals with and without a token, and with and without a key.
     for (name, token) in [("cat", 2), ("dan", 0)] {
         add(&mut driver, name, token, "reader");
         let key = Some(PublicKey { bytes: [7; 32], cluster: "c".to_owned() });

@@ -1,4 +1,4 @@
-//! Signed proposals in `apply`, without the checks of the server: a node that lets a manipulated proposal into the log changes nothing with it.
+//! Signed proposals in `apply`, without the checks of the server: a tampered proposal has no effect even if it reaches the log.
 
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::signed::{PURPOSE, SignedText, to_hex};
@@ -63,7 +63,7 @@ fn change_key(driver: &mut Driver, name: &str, key: Option<u8>) -> String {
     told(&driver.apply(&Command::Access(AccessChange::Key { name: name.to_owned(), key })))
 }
 
-/// A cluster with `ann`, who may propose to `lifecycle` and signs with key 1, and `bob` with key 2.
+/// A registry with two principals: `ann` may propose to `lifecycle` and signs with key 1; `bob` is a reader and signs with key 2.
 fn cluster() -> Driver {
     let mut driver = Driver::new(Limits::default());
     driver.level = 2;
@@ -104,7 +104,7 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
         let refused = told.contains("does not fit the text") || told.starts_with("payload_invalid");
         assert!(refused, "{from} -> {to}: {told}");
     }
-    // The text is signed, but is not valid here.
+    // Texts that are unchanged since signing, but have the wrong key, cluster, signer, expiry or form.
     let with = |change: &dyn Fn(&mut SignedText), seed| {
         let mut text = start();
         change(&mut text);

@@ -1,4 +1,4 @@
-//! Details that are easy to get wrong: each test was missing when someone planted the mistake.
+//! Details that are easy to get wrong. Each test was added because the other tests missed a deliberately inserted bug.
 
 use quorate_machine::{Command, Limits, Take};
 
@@ -131,7 +131,7 @@ fn a_take_that_costs_too_much_does_not_say_that_there_is_nothing() {
     assert!(told(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
 }
 
-/// The cluster keeps replies for retries: a few hundred large ones made all keys of others leave.
+/// Regression test: a few hundred large replies evicted the replies that the cluster kept for the retries of all other clients.
 #[test]
 fn the_reply_to_a_take_has_no_large_context() {
     let mut driver = plan(&serde_json::json!({ "l": vec![7; 3_000] }).to_string());
@@ -153,7 +153,7 @@ fn a_wished_state_names_the_guard_that_is_in_the_way() {
     assert_eq!(refused, "guard_failed: the guard of event \"pay\" is false: ctx.n > 0 [New r1]");
 }
 
-/// The rules of `migrate` were applied to versions that they do not name, and amounts grew a hundredfold twice.
+/// Regression test: `migrate` rules were also applied to versions other than `from`, so amounts were multiplied by 100 twice.
 #[test]
 fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
     let mut driver = Driver::new(Limits::default());
@@ -173,7 +173,7 @@ fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
     assert_eq!(migrate(), "2 in version 3, 0 not");
     let n = |driver: &Driver, id: &str| driver.registry.instance("bill", id).unwrap().context["n"].clone();
     assert_eq!((n(&driver, "1"), n(&driver, "2")), (300.into(), 3.into()));
-    // The plan computes the new values too.
+    // The migration plan (a dry run) also computes the new context, so it finds invalid values.
     driver.define(&version(4, "").replace("max = 500", "max = 299"));
     let plan = driver.registry.migration("bill", 0).unwrap().rows;
     let fault = plan[0].fault.as_deref().unwrap();

@@ -18,7 +18,7 @@ pub(crate) struct Driver {
     pub(crate) request_id: Option<RequestId>,
     /// The feature level of the cluster.
     pub(crate) level: u16,
-    /// Time that has passed beside the second for each entry.
+    /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one second for each entry.
     pub(crate) later_ms: u64,
 }
 
@@ -67,8 +67,8 @@ impl Driver {
         }
     }
 
-    /// One line, as in `create job/7`, `propose job/7 start`, `propose job/7 >Running rev=2 state=Init data={}`,
-    /// `define <toml>`; the answer in one line.
+    /// Runs one command and returns the reply as one line. Examples: `create job/7`, `propose job/7 start`,
+    /// `propose job/7 >Running rev=2 state=Init data={}`, `define <toml>`.
     pub(crate) fn line(&mut self, line: &str) -> String {
         match line.strip_prefix("define ") {
             Some(toml) => self.define(toml),
@@ -131,7 +131,7 @@ pub(crate) fn propose(line: &str) -> Command {
     })
 }
 
-/// A reply in one line.
+/// Formats a reply as one line for assertions.
 pub(crate) fn told(reply: &Reply) -> String {
     match reply {
         Reply::Defined(defined) => {

@@ -1,4 +1,4 @@
-//! Random machines and events lead to the same states as in XState, which many users know. The test needs Node.js and XState:
+//! Random machines and events lead to the same states as in the popular XState library. The test needs Node.js and XState:
 //! `npm install --prefix target/xstate xstate@5`.
 
 use std::fmt::Write as _;
@@ -42,7 +42,7 @@ fn random_machines_and_events_lead_to_the_same_states_as_in_xstate() {
     assert_eq!(told.trim(), format!("{SEQUENCES} sequences"));
 }
 
-/// A small generator, whose numbers are the same on each machine.
+/// A small random number generator that gives the same numbers on every platform.
 pub(crate) struct Random(u64);
 
 impl Random {
@@ -136,7 +136,7 @@ fn steps(random: &mut Random) -> Vec<Value> {
     (0..STEPS).map(step).collect()
 }
 
-/// The state and the data after each step.
+/// Runs the steps on one instance. Returns its state and its context after each step.
 fn play(definition: &Value, steps: &[Value]) -> Vec<String> {
     let checked = parse(&definition.to_string(), Format::Json);
     let definition = checked.definition.unwrap_or_else(|| panic!("{definition}\n{:?}", checked.faults));

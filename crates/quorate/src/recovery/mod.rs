@@ -29,17 +29,17 @@ pub use restore::restore;
 pub use survey::{Found, Survey, Survivor};
 pub use verdict::{Loss, Refusal};
 
-/// The new cluster.
+/// The new cluster that a recovery or a restore has created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// Its id.
+    /// The id of the new cluster.
     pub cluster: ClusterId,
     /// The token from which the id is computed: for [`crate::NodeBuilder::cluster`].
     pub token: String,
-    /// Its only member, with its old id.
+    /// The only member of the new cluster. After a recovery it keeps its old id; after a restore from a backup it is node 1.
     pub node: NodeId,
-    /// The last entry, which names the new members. All entries before it come from the old log. Zero if an earlier
-    /// call did the work.
+    /// The last entry of the new log, which holds the new membership. All entries before it come from the old cluster. Zero if an earlier call wrote
+    /// the new folder.
     pub last: EntryId,
     /// The new data directory.
     pub directory: PathBuf,
@@ -48,15 +48,15 @@ pub struct Recovered {
 /// Why no new cluster was created.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// It is not allowed.
+    /// The checks of the old data folders do not allow a recovery.
     #[error("{0}")]
     Refused(Refusal),
     /// The path for the new data is in use.
     #[error("{} {what}", .directory.display())]
     Taken {
-        /// The path.
+        /// The path that cannot be used for the new data.
         directory: PathBuf,
-        /// The reason, with advice.
+        /// Why the path cannot be used, with advice.
         what: &'static str,
     },
     /// The backup cannot be used: it is damaged, incomplete, or too new for this program.
@@ -65,9 +65,9 @@ pub enum RecoveryError {
     /// A folder cannot be read or written.
     #[error("cannot use the data directory {}: {source}", .directory.display())]
     Data {
-        /// The folder.
+        /// The folder that cannot be read or written.
         directory: PathBuf,
-        /// The reason.
+        /// The error from reading or writing the folder.
         source: LogError,
     },
     /// Another error of the operating system.
@@ -75,7 +75,7 @@ pub enum RecoveryError {
     System {
         /// The failed operation.
         doing: &'static str,
-        /// The folder.
+        /// The folder on which the operation failed.
         directory: PathBuf,
         /// The error of the operating system.
         source: io::Error,
@@ -92,7 +92,7 @@ impl Survey {
     /// it comes later, the new folder is complete.
     ///
     /// # Errors
-    /// See [`RecoveryError`]. No old folder is marked, unless an earlier call did it.
+    /// See [`RecoveryError`]. Old folders are marked only after the new folder is complete.
     pub fn recover(&self, into: &Path, give_up: ClusterId) -> Result<Recovered, RecoveryError> {
         self.check(Some(give_up)).map_err(RecoveryError::Refused)?;
         let beside = beside(into)?;
@@ -106,7 +106,7 @@ impl Survey {
         Ok(Recovered { last, ..self.finish(into, &beside, mark)? })
     }
 
-    /// Writes the new folder.
+    /// Writes the new cluster's data folder at the temporary path `beside`, from the old folder `best`.
     fn write(&self, best: &Found, beside: &Path, mark: &GivenUp) -> Result<EntryId, RecoveryError> {
         let before =
             LastEntry { id: best.stored.last, timestamp_ms: best.timestamp_ms, uptime_ms: best.uptime_ms };
@@ -118,7 +118,7 @@ impl Survey {
         Ok(founding.entry.id)
     }
 
-    /// Marks the old folders and renames the new one.
+    /// Marks the old folders as given up, and renames the new folder to `into`.
     fn finish(&self, into: &Path, beside: &Path, mark: GivenUp) -> Result<Recovered, RecoveryError> {
         let owner = Wanted { cluster: mark.cluster, node: mark.founder };
         let is_new = |directory: &Path| {
@@ -182,7 +182,7 @@ fn founding(
     })
 }
 
-/// The members of the new cluster: this node only. Used ids stay used.
+/// The membership of the new cluster: `node` is the only voter. Node ids up to `id_highest` are never assigned again.
 fn alone(node: NodeId, before: &Membership, id_highest: u64) -> Membership {
     let mut membership = Membership::of_voters([node]);
     membership.id_given = id_highest;
@@ -212,7 +212,7 @@ fn beside(into: &Path) -> Result<PathBuf, RecoveryError> {
     Ok(into.with_file_name(name))
 }
 
-/// Checks that the new folder does not exist, and removes the rest of an interrupted call.
+/// Checks that the new folder does not exist, and removes the temporary folder of an interrupted recovery.
 fn make_room(into: &Path, beside: &Path) -> Result<(), RecoveryError> {
     if into.exists() {
         let what = "is there already: name a directory that does not exist, best on the same file system";
@@ -230,7 +230,7 @@ fn give_name(beside: &Path, into: &Path) -> Result<(), RecoveryError> {
     synced.map_err(|source| failed("sync", parent, source))
 }
 
-/// Removes the rest of an interrupted call. A folder with any other file is not removed.
+/// Removes the temporary folder of an interrupted recovery. Fails if the folder holds files that a recovery does not create.
 fn remove_unfinished(beside: &Path) -> Result<(), RecoveryError> {
     if !beside.exists() {
         return Ok(());
@@ -253,5 +253,5 @@ fn system(doing: &'static str, directory: &Path, error: &StartError) -> Recovery
     failed(doing, directory, io::Error::other(error.to_string()))
 }
 
-/// The suffix of the temporary name.
+/// The suffix of the new data folder's name until the recovery is complete.
 const BESIDE: &str = ".unfinished";

@@ -1,5 +1,4 @@
-//! Makes a new cluster from a backup. It begins like a cluster that replaces one without a quorum: with one member, and
-//! with an id that no other cluster has.
+//! Creates a new cluster from a backup. As after the loss of a quorum, the new cluster starts with one member and a new cluster id.
 
 use std::path::Path;
 
@@ -20,7 +19,7 @@ use super::{
 /// the new cluster.
 ///
 /// # Errors
-/// [`RecoveryError::Backup`] if the backup cannot be used. After any error there is no folder `into`.
+/// [`RecoveryError::Backup`] if the backup cannot be used. An error never leaves an incomplete folder `into`.
 ///
 /// [`StateMachine::feature_level_max`]: crate::StateMachine::feature_level_max
 pub fn restore(backup: &Path, into: &Path, feature_level_max: u16) -> Result<Recovered, RecoveryError> {
@@ -32,7 +31,7 @@ pub fn restore(backup: &Path, into: &Path, feature_level_max: u16) -> Result<Rec
     make_room(into, &beside)?;
     let last = write(backup, &beside);
     let (mark, last) = last.inspect_err(|_| {
-        // The first error tells more than one of the removal. The next call removes the folder too.
+        // Ignore a failed cleanup: the write error is more useful, and the next call tries the cleanup again.
         let _ = remove_unfinished(&beside);
     })?;
     give_name(&beside, into)?;
@@ -45,7 +44,7 @@ pub fn restore(backup: &Path, into: &Path, feature_level_max: u16) -> Result<Rec
     })
 }
 
-/// Writes the new folder.
+/// Writes the new cluster's data folder from the backup, at the temporary path `beside`.
 fn write(
     backup: SnapshotFile<RealDisk>,
     beside: &Path,
@@ -53,7 +52,7 @@ fn write(
     let mark = new_cluster(FIRST_NODE).map_err(|error| system("draw a name for", beside, &error))?;
     let meta = backup.meta();
     let before = LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
-    // The old addresses belong to the old nodes, which may still run.
+    // Do not copy the addresses from the backup: they belong to the old nodes, which may still run.
     let membership = alone(FIRST_NODE, &Membership::default(), meta.membership.id_last());
     let founding = founding(&mark, &before, membership, beside)?;
     let failed = |source| {

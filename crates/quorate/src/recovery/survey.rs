@@ -1,4 +1,4 @@
-//! Opens each folder with its lock, as a start does, but keeps every change in memory.
+//! Inspects the data folders of stopped nodes. Each folder is locked and opened as at the start of a node, but all changes stay in memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,25 +14,25 @@ pub struct Survey {
     pub(super) survivors: Vec<Survivor>,
 }
 
-/// One folder.
+/// The data folder of one remaining node of the old cluster.
 pub struct Survivor {
-    /// Where it is.
+    /// The path of the data folder.
     pub directory: PathBuf,
-    /// Its content, or the reason why it cannot be read.
+    /// The content of the folder, or the reason why it cannot be read.
     pub found: Result<Found, LogError>,
 }
 
-/// The data of a node.
+/// The data that was found in the folder of a stopped node.
 pub struct Found {
-    /// The cluster.
+    /// The cluster that the folder belongs to.
     pub cluster: ClusterId,
-    /// The node.
+    /// The node that the folder belongs to.
     pub node: NodeId,
     /// The newest known members, committed or not.
     pub membership: Arc<Membership>,
     /// The timestamp of the last entry.
     pub(super) timestamp_ms: u64,
-    /// The uptime of that entry.
+    /// The uptime in the header of the last entry, in milliseconds.
     pub(super) uptime_ms: u64,
     /// The cluster that an earlier recovery created from this folder.
     pub given_up: Option<GivenUp>,
@@ -81,7 +81,7 @@ impl Survey {
         Survey { survivors: directories.iter().map(look).collect() }
     }
 
-    /// The folders in the given order.
+    /// The inspected folders, in the order in which they were passed to `Survey::of`.
     pub fn survivors(&self) -> &[Survivor] {
         &self.survivors
     }

@@ -15,16 +15,16 @@ use super::survey::Survey;
 pub enum Refusal {
     /// A folder cannot be used.
     Unusable {
-        /// The folder.
+        /// The path of the unusable folder.
         directory: PathBuf,
-        /// The reason.
+        /// Why the folder cannot be used.
         why: String,
     },
     /// Two folders belong to different clusters.
     OtherCluster {
-        /// The second folder.
+        /// The folder that belongs to a different cluster than the first folder.
         directory: PathBuf,
-        /// Its cluster.
+        /// The cluster that `directory` belongs to.
         found: ClusterId,
         /// The cluster of the first folder.
         first: ClusterId,
@@ -39,10 +39,10 @@ pub enum Refusal {
     QuorumIsHere {
         /// The node that can be elected.
         leader: NodeId,
-        /// The voters that can elect it.
+        /// The voters that can elect `leader`.
         voters: BTreeSet<NodeId>,
     },
-    /// The caller named another cluster.
+    /// The cluster that the caller asked to give up is not the cluster of the folders.
     NotNamed {
         /// The cluster of the folders.
         cluster: ClusterId,
@@ -52,7 +52,7 @@ pub enum Refusal {
 /// Which acknowledged writes the new cluster may lack.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// None: the missing voters are not a quorum.
+    /// No acknowledged write is lost, because the missing voters are not a quorum.
     Nothing,
     /// The missing voters are a quorum. Writes that only they had are lost, and it is unknown whether there are any.
     Unknowable {
@@ -76,7 +76,7 @@ impl Survey {
     /// any.
     ///
     /// # Errors
-    /// The reason why not.
+    /// The reason why the recovery is refused.
     pub fn check(&self, give_up: Option<ClusterId>) -> Result<(), Refusal> {
         let mut first: Option<ClusterId> = None;
         for survivor in &self.survivors {
@@ -108,7 +108,7 @@ impl Survey {
         }
     }
 
-    /// What may be lost. Folders that cannot be read count as missing.
+    /// Which acknowledged writes a recovery may lose. Folders that cannot be read count as missing.
     pub fn loss(&self) -> Loss {
         loss_of(&self.voices())
     }
@@ -124,8 +124,8 @@ impl Survey {
     }
 }
 
-/// A node can be elected if a quorum of its newest known members has logs that are not newer than its own. During a
-/// change of the members two nodes may know different ones.
+/// Refuses a recovery if a folder has no members or is a duplicate, or if a node can still be elected: a quorum of its newest membership has logs
+/// that are not newer than its own. During a membership change, the nodes may know different memberships.
 fn check_voices(voices: &[Voice]) -> Result<(), Refusal> {
     for (place, voice) in voices.iter().enumerate() {
         if voice.membership.voters.is_empty() {
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn who_votes_for_whom_is_a_matter_of_the_logs() {
-        // Node 5 is not a voter for node 1. Its newer log neither helps nor prevents an election.
+        // Node 5 is not a voter, so its newer log neither helps nor prevents an election.
         let three = [1, 2, 3];
         check(
             &[voice(1, (2, 5), &three, &[]), voice(2, (3, 1), &three, &[]), voice(5, (9, 9), &three, &[])],

@@ -1,4 +1,4 @@
-//! An attacker that has the identity of a member, or of nobody: its messages, and its links to the nodes. The tests of this crate attack nodes
+//! An attacker with the identity of a member or of an unknown node: its messages, and its links to the nodes. The tests of this crate attack nodes
 //! within their own process, those of `e2e` attack `quorate server`.
 //!
 //! Some lies are left out because Raft cannot detect them, see docs/adr/0023: votes, acknowledgements, and claims of a leader or a voter about
@@ -45,7 +45,7 @@ impl Chance {
         self.next() % bound
     }
 
-    /// A boundary value, or a number near the current state.
+    /// A random boundary value, or a number close to `near`.
     fn number(&mut self, near: u64) -> u64 {
         let ends = [0, 1, 2, 63, 64, 1 << 32, 1 << 40, 1 << 61, 1 << 62, (1 << 62) + 1, u64::MAX];
         match self.below(3) {
@@ -58,11 +58,11 @@ impl Chance {
 /// The attacker's knowledge of a node.
 #[derive(Copy, Clone)]
 pub(crate) struct Known {
-    /// The receiver.
+    /// The id of the attacked node.
     pub(crate) to: NodeId,
-    /// Its term.
+    /// The current term of the attacked node.
     pub(crate) term: u64,
-    /// The index of its last entry.
+    /// The last log index of the attacked node.
     pub(crate) last: u64,
 }
 
@@ -133,7 +133,7 @@ fn command(chance: &mut Chance, number: u64) -> Bytes {
         .expect("its fields are short")
 }
 
-/// A message of the protocol.
+/// A random Raft message.
 fn raft_message(chance: &mut Chance, known: Known) -> Message {
     let near = known.last;
     let mut id = || EntryId::new(chance.number(known.term), chance.number(near));
@@ -186,7 +186,7 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
     }
 }
 
-/// Whether this is a lie that Raft cannot detect.
+/// Whether `message` is a forgery that Raft cannot detect. The attacker does not send such messages.
 fn is_believed(message: &PeerMessage) -> bool {
     let PeerMessage::Raft(envelope) = message else {
         return matches!(message, PeerMessage::ClusterRequest { request: ClusterRequest::Change(change), .. }
@@ -264,7 +264,7 @@ impl Hostile {
         Hostile::showing(members, identity, move |peer| shown_to(identity.incarnation, peer))
     }
 
-    /// The same, with these incarnations.
+    /// Connects to all other members with `identity`, and presents to each peer the incarnation that `shown` returns for it.
     pub(crate) fn showing(
         members: &[(u64, String)],
         identity: quorate_transport::Identity,
@@ -330,7 +330,7 @@ impl Hostile {
     }
 }
 
-/// The incarnation that a peer knows of a data folder.
+/// The incarnation that a node presents to `peer`: a hash of the data folder's incarnation and the peer's id.
 pub(crate) fn shown_to(incarnation: u128, peer: NodeId) -> u128 {
     let bytes = [&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat();
     let hash = Sha256::digest(bytes);
@@ -344,7 +344,7 @@ pub(crate) fn processor_ticks(process: &str, thread: &str) -> u64 {
     let used = tasks.filter_map(|task| {
         let stat = std::fs::read_to_string(task.path().join("stat")).ok()?;
         let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        // The 14th and the 15th field: in user mode, and in the system.
+        // Fields 14 and 15 of the `stat` file: CPU time in user mode and in kernel mode.
         let times = rest.split(' ').skip(11).take(2).map(|time| time.parse::<u64>().unwrap_or(0));
         (name == thread).then(|| times.sum::<u64>())
     });

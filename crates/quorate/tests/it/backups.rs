@@ -64,7 +64,7 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
         bounded(new.stop()).await;
         written += 200;
     }
-    // Without new writes the same snapshot is enough.
+    // Without new writes, a second backup uses the same snapshot.
     let first = bounded(nodes[0].backup()).await.expect("a quorum runs").last_entry();
     assert_eq!(bounded(nodes[0].backup()).await.expect("a quorum runs").last_entry(), first);
     for node in &nodes {
@@ -93,7 +93,7 @@ async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
     let error = loop {
         backup().await.expect("the snapshot is intact");
         flip_last_byte(&cluster.folder(1).join("snapshot"));
-        // If the node has written an entry of its own meanwhile, it takes a new snapshot.
+        // If the node has appended an entry meanwhile, the backup uses a new, intact snapshot, and the loop tries again.
         if let Err(error) = backup().await {
             break error;
         }
@@ -106,7 +106,7 @@ async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
     bounded(node.stop()).await;
 }
 
-/// Has one timer, and stores when it fired.
+/// A state machine with one timer. It records when the timer fired.
 struct Alarm {
     at_ms: Option<u64>,
     fired_ms: Vec<u64>,
@@ -142,7 +142,7 @@ impl StateMachine for Alarm {
     }
 }
 
-/// The backup is of the first second of 1970, and its timer was due an hour later.
+/// The backup's timestamp is one second after the Unix epoch, and its timer is due an hour later, so the timer is overdue at the restore.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
     const DUE_MS: u64 = 3_600_000;

@@ -86,7 +86,7 @@ impl Cluster {
         self.try_start_with(id, Words::default()).await
     }
 
-    /// Starts a node whose state machine already holds something.
+    /// Starts a node with `words` as the initial state of its state machine.
     pub(crate) async fn try_start_with(&mut self, id: u64, words: Words) -> Result<Node<Words>, StartError> {
         let config = self.config.clone();
         let builder =
@@ -108,7 +108,7 @@ impl Cluster {
         builder.peers(self.members.clone()).config(self.config.clone())
     }
 
-    /// Starts a node that must start.
+    /// Starts a node, and panics if the start fails.
     pub(crate) async fn start(&mut self, id: u64) -> Node<Words> {
         self.try_start(id).await.expect("the node starts")
     }
@@ -126,12 +126,12 @@ impl Cluster {
     }
 }
 
-/// Waits for something that must happen.
+/// Awaits `wanted`, and panics if that takes longer than `BOUND`.
 pub(crate) async fn bounded<T>(wanted: impl Future<Output = T>) -> T {
     tokio::time::timeout(BOUND, wanted).await.expect("it happens within its bound")
 }
 
-/// The position of the leader among the nodes, as the first one knows it. Waits if there is no leader.
+/// The position of the leader in `nodes`, according to the first node. Waits if there is no leader.
 pub(crate) async fn leader(nodes: &[Node<Words>]) -> usize {
     let place = |id| nodes.iter().position(|node| node.status().node == id);
     let known = bounded(nodes[0].wait(|status| place(status.leader).is_some())).await.expect("the node runs");
@@ -166,8 +166,8 @@ pub(crate) async fn all_met(nodes: &[Node<Words>]) {
     }
 }
 
-/// An address of this machine that no other cluster uses: on some systems that is any address of 127.0.0.0/8.
-/// Outgoing connections use 127.0.0.1, so they take none of its ports. On other systems 127.0.0.1 must do.
+/// A loopback address in 127.0.0.0/8 that no other test cluster uses. Outgoing connections use 127.0.0.1, so they take no port of this address. Falls
+/// back to 127.0.0.1 on systems that cannot bind other loopback addresses.
 fn own_host() -> Ipv4Addr {
     static CLUSTERS: AtomicU32 = AtomicU32::new(0);
     let number = std::process::id().wrapping_mul(64).wrapping_add(CLUSTERS.fetch_add(1, Ordering::Relaxed));

@@ -7,7 +7,7 @@ use quorate::Node;
 use crate::cluster::{Cluster, Words, bounded};
 use crate::snapshots::{propose, small};
 
-/// Flips a bit at each place at which the files of a folder hold these bytes. Returns the number of places.
+/// Flips a bit in each occurrence of `wanted` in the files of `folder`. Returns the number of occurrences.
 fn damage(folder: &Path, wanted: &[u8]) -> usize {
     let mut struck = 0;
     for entry in std::fs::read_dir(folder).expect("the folder is there") {
@@ -32,7 +32,7 @@ async fn words(node: &Node<Words>) -> Vec<String> {
     bounded(node.read(|words| words.0.clone())).await.expect("a quorum runs")
 }
 
-/// Each node lost another entry while all were stopped. They repair each other without a leader, and then elect one.
+/// Each node lost a different entry while all were stopped. They repair each other without a leader, and then elect one.
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
     let mut cluster = Cluster::new(3);

@@ -39,8 +39,7 @@ async fn a_node_whose_state_differs_from_that_of_a_quorum_stops_and_says_so() {
     let ghost = Words(vec!["what no other node has".to_string()]);
     let odd = cluster.try_start_with(3, ghost).await.expect("the node starts");
     let sound = [cluster.start(1).await, cluster.start(2).await];
-    // These entries are sufficient for the first comparison. The node that differs may lead until then, and its
-    // callers see its state.
+    // 100 entries are enough for the first comparison of state hashes. Until then the diverged node may lead, and callers see its state.
     for n in 0..100 {
         bounded(sound[0].propose(format!("{n}"))).await.expect("two of three nodes are a quorum");
     }
@@ -97,8 +96,8 @@ async fn a_wiped_node_under_a_known_id_is_refused_by_name() {
     assert_eq!(status.leader, 0, "it takes no part: it has forgotten whom it voted for");
 }
 
-/// Q22: two of three nodes were started with empty folders, one after the other. They elected a leader and served an empty state, and the node with
-/// the data was left alone.
+/// Regression test: two of three nodes were started with empty folders, one after the other. They elected a leader and served an empty state, without
+/// the node that had the data (Q22).
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
     let mut cluster = Cluster::new(3);
@@ -168,7 +167,7 @@ async fn more_slow_reads_than_a_node_takes_are_refused_and_do_not_stop_it() {
         let held_up = move |_: &Words| begin.send(()).is_ok() && released.recv().is_err();
         slow.read(held_up).await
     });
-    // Earlier reads do not wait for the slow one.
+    // Wait until the slow read blocks the applier: reads that ran before it would not be delayed.
     bounded(begun).await.expect("it is read");
     let mut reads = Vec::new();
     for _ in 0..80 {
@@ -176,7 +175,7 @@ async fn more_slow_reads_than_a_node_takes_are_refused_and_do_not_stop_it() {
             let node = node.clone();
             reads.push(tokio::spawn(async move { node.read(|words: &Words| words.0.len()).await }));
         }
-        // This call uses the same inbox, so the loop has taken the reads before it.
+        // `cluster_status` uses the same inbox as reads, so when it returns, the loop has taken the reads that were queued before.
         bounded(node.cluster_status(BOUND)).await;
     }
     let proposer = node.clone();
@@ -251,7 +250,7 @@ fn entry_to_skip(cause: &NodeError) -> String {
     name.unwrap_or_else(|| panic!("the error does not say how to get past the entry: {text}")).0.to_owned()
 }
 
-/// Q20: one command that panics in `apply` stopped all nodes at every start, and only another binary helped.
+/// Regression test: one command that panicked in `apply` stopped all nodes at every start, and only a new binary helped (Q20).
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it() {
     let mut cluster = Cluster::new(3);
@@ -270,14 +269,14 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
         }
     });
     let name = entry_to_skip(&cause.await);
-    // Without the leader the others may not know that the entry is committed.
+    // Stop all nodes explicitly: after the leader's panic the others may not learn that the entry is committed, and keep running.
     for node in &nodes {
         bounded(node.stop()).await;
     }
     bounded(waits).await.expect("the task runs").expect_err("the command was not applied");
     drop(nodes);
 
-    // The name of another entry does not match: the node panics as before.
+    // Node 1 gets an entry name with a wrong checksum, so it skips nothing and panics as before.
     let (id, _) = name.rsplit_once(':').expect("a checksum is part of the name");
     let wrong = cluster.builder(1).skip_entry(format!("{id}:0")).start(Words::default()).await;
     let wrong = wrong.expect("it starts");
@@ -292,7 +291,7 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
     assert_eq!(bounded(nodes[2].propose("after".into())).await, Ok(2));
 }
 
-/// Its check refuses commands that `apply` cannot handle.
+/// A state machine whose `check` refuses the commands on which `apply` would panic.
 struct Checked(Words);
 
 impl StateMachine for Checked {

@@ -25,7 +25,7 @@ fn resident_mib() -> u64 {
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4 / 1024
 }
 
-/// One message stopped every node, or made elections impossible for ever.
+/// Regression test: a single hostile message could stop every node, or make elections impossible for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_message_of_a_hostile_member_stops_the_others() {
     let (seconds, seed) = (setting("QUORATE_HOSTILE_SECONDS", 3), setting("QUORATE_HOSTILE_SEED", 1));
@@ -72,8 +72,8 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
     bounded(nodes[0].propose("again".into())).await.expect("two of three nodes are a quorum");
 }
 
-/// Each member knows the incarnation that another one shows to it. With it the member could pretend to be that node,
-/// and outvote a third one.
+/// Node 3 knows the incarnation that node 2 presents to it. Node 1 must refuse that incarnation; otherwise node 3 could impersonate node 2 and
+/// outvote node 1.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_cannot_pass_as_another_one() {
     let mut cluster = Cluster::new(3);
@@ -98,7 +98,7 @@ async fn a_member_cannot_pass_as_another_one() {
     hostile.end().await;
 }
 
-/// Q09: handshakes, checksums and decoding ran on the thread of the loop, and a peer that sent much delayed its heartbeats.
+/// Regression test: handshakes, checksums and decoding ran on the loop's thread, so heavy traffic from a peer delayed the node's heartbeats (Q09).
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn what_peers_send_is_decoded_beside_the_loop() {
@@ -125,8 +125,8 @@ async fn what_peers_send_is_decoded_beside_the_loop() {
     hostile.end().await;
 }
 
-/// Q07: a process connected with an id that the cluster had not given to a node yet. Each member wrote down its
-/// incarnation and refused the real node for ever.
+/// Regression test: a process connected with an id that the cluster had not given to a node yet. Each member stored the incarnation of that process
+/// and refused the real node for ever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_although_somebody_has_used_its_id() {
     let mut cluster = Cluster::new(3);
@@ -149,8 +149,8 @@ async fn a_node_joins_although_somebody_has_used_its_id() {
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(1));
 }
 
-/// Q07: a stranger told the members that node 4 was at the stranger's address. The members connected to it, wrote
-/// down its incarnation, and refused the real node 4 for ever.
+/// Regression test: an attacker told the members that node 4 was at the attacker's address. The members connected, stored the attacker's incarnation,
+/// and refused the real node 4 for ever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
     let mut cluster = Cluster::new(3);
@@ -191,6 +191,6 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
     impostor.end().await;
 }
 
-/// Twice the limit of two connections of one member at each of two nodes: for waiting frames and for frames that are
-/// being read.
+/// How much the memory may grow during the attack, in MiB. It covers the waiting and the partly read frames of the attacker's two connections
+/// to each of two nodes.
 const MEMORY_MIB: u64 = 512;

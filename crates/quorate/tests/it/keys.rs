@@ -46,7 +46,7 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     let node = cluster.builder(1).start(Talkative(0)).await.expect("the node starts");
     let first = bounded(node.propose_with(keyed("first", 1, Duration::ZERO))).await.expect("it leads alone");
     assert_eq!(first.reply.len(), 1);
-    // The table holds 128 MiB.
+    // Fill the table of keys, which holds 128 MiB, so that the first key is evicted.
     for number in 0..32 {
         let large = keyed(&format!("large {number}"), 4 << 20, Duration::ZERO);
         bounded(node.propose_with(large)).await.expect("it leads alone");

@@ -43,8 +43,8 @@ async fn a_node_alone_has_nobody_to_hand_over_to() {
     bounded(nodes[0].stop()).await;
 }
 
-/// When a leader stops, another node already leads, so no caller waits for an election timeout. The timeout is long,
-/// so that a pause of a busy machine does not end it.
+/// A leader hands over before it stops, so no caller waits for an election timeout. The test uses a long election timeout, so that a pause on a busy
+/// machine causes no election.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_stopped_leaves_a_leader_behind() {
     let mut cluster = Cluster::new(3);

@@ -16,7 +16,7 @@ fn counted(node: &Node<Words>, name: &str) -> u64 {
     line.expect("the counter is there").parse().expect("a number")
 }
 
-/// Reads on followers also use the lease: the leader answers their question at once.
+/// Reads on followers also use the lease: the leader answers their read requests at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_on_every_node_are_answered_by_the_lease() {
     let mut cluster = Cluster::new(3);

@@ -38,7 +38,7 @@ async fn start_joined(
     builder.start(Words::default()).await.expect("it starts")
 }
 
-/// Waits until a node knows this number of members and has this role.
+/// Waits until `node` knows a leader and `members` members, and its voter flag equals `voter`.
 pub(crate) async fn settled(node: &Node<Words>, members: usize, voter: bool) {
     let is_settled = |status: &quorate::NodeStatus| {
         status.peers.len() + 1 == members && status.voter == voter && status.leader != 0
@@ -58,10 +58,10 @@ async fn a_node_joins_a_running_cluster_and_finds_the_others_by_itself() {
     settled(&fourth, 4, true).await;
     assert_eq!(bounded(fourth.read(|words| words.0.len())).await, Ok(20), "a read on the new node sees all");
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(21));
-    // It is a voter like the others.
+    // The new node is a voter like the others, so it can become the leader.
     hand_over(&fourth, 4).await;
 
-    // It restarts with nothing but the id of the cluster.
+    // The new node restarts with the cluster id and no list of peers.
     let address = fourth.status().peer_address;
     bounded(fourth.stop()).await;
     drop(fourth);
@@ -101,8 +101,7 @@ async fn a_cluster_of_one_grows_to_three_and_shrinks_to_another_one() {
     assert_eq!(refused, Err(last_voter));
 }
 
-/// R43, T23: a node that lost its disk is replaced with a new id. The members refuse the old id, also with an empty
-/// folder.
+/// R43, T23: a node that lost its disk is replaced with a new id. The members refuse the old id, even with an empty folder.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
     let mut cluster = Cluster::new(3);

@@ -55,7 +55,7 @@ async fn a_single_node_is_a_cluster_and_keeps_its_data() {
     assert_eq!(words(&node).await, ["alone"]);
 }
 
-/// The limit of the configuration reaches every part of the node: the replica kept its own default of 1 MiB.
+/// Regression test: the replica ignored the configured `command_bytes_max` and kept its own default of 1 MiB.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_may_be_as_large_as_the_configuration_says() {
     let mut cluster = Cluster::new(1);

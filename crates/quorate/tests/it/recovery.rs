@@ -13,22 +13,22 @@ use quorate_log::{Content, DataDir, Log, LogOptions, RealDisk};
 
 use crate::cluster::{Cluster, Words, bounded};
 
-/// The states after each step, in their order.
+/// The state of the folders after each step of a recovery, in order.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Step {
-    /// The new folder is not complete and has no owner yet.
+    /// The new folder is incomplete: the file NODE is missing.
     HalfWritten,
     /// The new folder is complete, with its temporary name.
     Written,
-    /// One of the old folders is marked.
+    /// One of the old folders is marked as given up.
     MarkedOne,
-    /// Both old folders are marked.
+    /// Both old folders are marked as given up.
     MarkedAll,
     /// The new folder has its final name.
     Named,
 }
 
-/// A stopped cluster of four: the folders of two nodes, which are not a quorum, and the settings.
+/// Runs and stops a cluster of four. Returns copies of the folders of two nodes, which are not a quorum, and the settings.
 async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     let mut cluster = Cluster::new(4);
     let nodes = cluster.start_all().await;
@@ -62,7 +62,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The bytes of all files except the mark.
+/// Collects the contents of all files under `dir`, except the marker file GIVEN-UP.
 fn contents(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for path in fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path()) {
         if path.is_dir() {
@@ -73,7 +73,7 @@ fn contents(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     }
 }
 
-/// Turns a complete recovery into its state after this step.
+/// Undoes the last steps of a complete recovery, as if it had been interrupted after step `to`.
 fn take_back(to: Step, old: &[PathBuf], into: &Path, beside: &Path) {
     if to < Step::Named {
         fs::rename(into, beside).expect("it has its name");
@@ -92,7 +92,7 @@ fn recover(old: &[PathBuf], into: &Path, give_up: ClusterId) -> Result<Recovered
     Survey::of(old, 2).recover(into, give_up)
 }
 
-/// The new cluster holds all acknowledged writes of the old one, and accepts new ones.
+/// Checks that the new cluster holds all acknowledged writes of the old cluster, and accepts new writes.
 async fn serves(recovered: &Recovered, config: Config) {
     let builder =
         Node::builder(&recovered.directory).id(recovered.node.get()).cluster(recovered.token.clone());
@@ -122,7 +122,7 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         let first = recover(&old, &into, give_up).expect("no quorum is left");
         take_back(step, &old, &into, &beside);
 
-        // After the first mark there is one new cluster, and no second one can be created from the folder.
+        // Once an old folder is marked as given up, its node does not start, and no second cluster can be created from it.
         let is_decided = step >= Step::MarkedOne;
         if is_decided {
             let refused =
@@ -153,7 +153,7 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
     }
 }
 
-/// A crash before the first mark decides nothing: if a quorum is found after all, the old cluster can continue.
+/// A recovery that crashes before it marks an old folder as given up can be abandoned: the nodes of the old cluster still start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
     let origin = tempfile::tempdir().expect("a folder");
@@ -165,15 +165,15 @@ async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
     let node = Node::builder(&old[0]).id(1).cluster("tests").peers((1..=4).map(|id| (id, "127.0.0.1:0")));
     let node = node.start(Words::default()).await.expect("it is a node of the old cluster still");
     bounded(node.stop_at_once()).await;
-    // A folder with other files is not removed.
+    // A recovery does not remove its temporary folder if the folder holds unknown files.
     fs::write(beside.join("notes"), "mine").expect("a file");
     let refused = recover(&old, &into, give_up).map(drop);
     assert!(matches!(refused, Err(RecoveryError::Taken { .. })), "{refused:?}");
     assert!(beside.join("NODE").exists() && beside.join("notes").exists(), "nothing was removed");
 }
 
-/// Q07: a hostile member had raised the term. No log with a term above 2^62 is readable, and the new cluster began
-/// one term later.
+/// Regression test: a hostile member had raised the term to the limit of 2^62. The recovered cluster began one term later, so its log could not be
+/// read (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn the_term_of_a_new_cluster_follows_its_last_entry() {
     let origin = tempfile::tempdir().expect("a folder");

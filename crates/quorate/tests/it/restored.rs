@@ -21,9 +21,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Three nodes that have been connected. The second node has an older copy of its folder, without the last 20 writes.
-/// Only the first node has them, because the third one was down. Returns the cluster and the ids in this order. The
-/// first node runs and leads.
+/// Prepares three nodes. The first leads and alone has the last 20 writes. The second is stopped, and its folder was replaced by an older copy (taken
+/// while it ran, if `running`). The third was stopped before the writes. Returns the cluster, the first node and the three ids.
 async fn restored(running: bool) -> (Cluster, Node<Words>, [u64; 3]) {
     let mut cluster = Cluster::new(3);
     let mut nodes = cluster.start_all().await;
@@ -53,12 +52,12 @@ async fn restored(running: bool) -> (Cluster, Node<Words>, [u64; 3]) {
     (cluster, first, [one, two, three])
 }
 
-/// All 21 writes are there.
+/// Checks that `node` sees all 21 writes of the test.
 async fn check_all(node: &Node<Words>) {
     assert_eq!(bounded(node.read(|words| words.0.len())).await, Ok(21));
 }
 
-/// The restored node catches up with the leader. Then it may elect a new one, which has all writes.
+/// Checks that the restored node catches up with the leader, and that all writes survive when that leader then stops.
 async fn catches_up(running: bool) {
     let (mut cluster, first, [_, two, three]) = restored(running).await;
     let second = cluster.start(two).await;
@@ -97,8 +96,7 @@ async fn without_the_only_node_that_has_the_writes_nobody_leads() {
     bounded(second.wait(|status| !status.behind)).await.expect("the node runs");
 }
 
-/// Two processes run on copies of one folder: the one with the newest start continues, and the other one stops with
-/// the reason.
+/// Two processes run on copies of one folder: the process with the newest start continues, and the other stops with `Superseded`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_older_of_two_processes_on_copies_stops() {
     let mut cluster = Cluster::new(3);

@@ -19,7 +19,7 @@ pub(crate) fn small(cluster: &mut Cluster) {
     };
 }
 
-/// Proposes this many words, some at a time.
+/// Proposes `count` words, numbered from `from`, up to 50 at a time.
 pub(crate) async fn propose(node: &Node<Words>, from: usize, count: usize) {
     for first in (from..from + count).step_by(50) {
         let words = (first..(first + 50).min(from + count)).map(|n| format!("word {n} {}", "x".repeat(200)));

@@ -6,7 +6,7 @@ use quorate::{Context, Node, NodeError, Snapshot, StateMachine};
 use crate::cluster::{Cluster, Words, bounded};
 use crate::snapshots::{propose, small};
 
-/// This release knows version 1 and no later one.
+/// `Config::validate` refuses a `wire_version_max` that this release does not know.
 #[test]
 fn a_version_that_is_not_known_is_no_setting() {
     let newer = quorate::Config { wire_version_max: u16::MAX, ..quorate::Config::default() };
@@ -14,7 +14,7 @@ fn a_version_that_is_not_known_is_no_setting() {
     assert!(verdict.contains("wire_version_max"), "{verdict}");
 }
 
-/// The same state machine in the previous release: it understands only the first level.
+/// The state machine `Words` as of the previous release: it understands only feature level 1.
 struct Before(Words);
 
 impl StateMachine for Before {
@@ -95,7 +95,7 @@ async fn one_at_level_two() -> (Cluster, Node<Words>) {
     (cluster, node)
 }
 
-/// Q05: the older binary reported a damaged data directory and advised to replace the node.
+/// Regression test: for a snapshot that was too new, the older binary reported a damaged data directory and advised to replace the node (Q05).
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_binary_says_that_the_snapshot_on_its_disk_is_too_new_and_changes_nothing() {
     let (mut cluster, node) = one_at_level_two().await;
@@ -116,7 +116,7 @@ async fn an_older_binary_says_that_the_snapshot_on_its_disk_is_too_new_and_chang
     assert!(bounded(again.read(|words| words.0.len())).await.expect("it leads") > 0);
 }
 
-/// Q05: the older binary fetched the snapshot, replaced its log by it, and reported a failed disk.
+/// Regression test: the older binary fetched a snapshot that was too new, replaced its log with it, and reported a failed disk (Q05).
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_binary_does_not_fetch_a_snapshot_that_is_too_new() {
     let (cluster, node) = one_at_level_two().await;

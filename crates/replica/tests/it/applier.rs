@@ -19,9 +19,9 @@ use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, Stat
 pub(crate) struct Tally {
     pub(crate) sum: u64,
     pub(crate) seen: Vec<Context>,
-    /// When it wants to be woken, if an amount above [`TIMER`] has set a timer.
+    /// When the state machine wants to be woken, if an amount above [`TIMER`] has set a timer.
     timer_ms: Option<u64>,
-    /// The entries that have woken it.
+    /// The context of each call of `wake`.
     pub(crate) woken: Vec<Context>,
 }
 
@@ -213,7 +213,7 @@ fn the_state_hash_tells_other_replies_and_other_places() {
     assert_ne!(base, hash(vec![noop(), add(1, 2, 0, 5), malformed]), "a refusal");
 }
 
-/// A command that each binary refuses with another text.
+/// A command that never decodes. The error text depends on `BINARY`, to simulate different releases.
 #[derive(Clone, Debug)]
 struct Worded<const BINARY: usize>;
 

@@ -9,7 +9,7 @@ use quorate_replica::session::SessionLimits;
 
 use crate::harness::{Cluster, Faults};
 
-/// Runs these seeds. Each event of `met` must have happened, because the test proves nothing without it.
+/// Runs a cluster for each seed. Each event in `met` must happen at least once; otherwise the test would prove nothing.
 fn check(seeds: std::ops::Range<u64>, faults: &Faults, load_percent: u64, met: &[&'static str]) {
     let mut counts = std::collections::BTreeMap::new();
     for seed in seeds {
@@ -104,7 +104,7 @@ fn proposals_that_run_out_of_time_say_what_they_know() {
     check(400..406, &faults, 80, &["proposals answered", "timed out", "no leader", "reads refused"]);
 }
 
-/// New sessions and small tables close sessions all the time. Their requests are refused and never applied twice.
+/// With a small session table, new sessions close old ones all the time. Requests of closed sessions are refused and never applied twice.
 #[test]
 fn forgotten_sessions_never_double_a_proposal() {
     let limits = SessionLimits { sessions_len_max: 2, ..SessionLimits::default() };
@@ -149,7 +149,7 @@ fn open_session(session: u128) -> Input {
     Input::Received { from: NodeId::new(1), message: PeerMessage::Forward { proposals } }
 }
 
-/// Whether a message holds such an answer of the leader.
+/// Whether `message` is a `ForwardReply` with an answer that matches `is_wanted`.
 fn answers(message: &PeerMessage, is_wanted: fn(&ForwardAnswer) -> bool) -> bool {
     matches!(message, PeerMessage::ForwardReply { answers } if answers.iter().any(|(_, answer)| is_wanted(answer)))
 }
@@ -166,7 +166,7 @@ fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
         let mut cluster = Cluster::new(4, Faults::none());
         cluster.run(500, 0);
         let follower = (cluster.leader_at() + 1) % 3;
-        // This proposal opens the session, so that the lost message contains only the next one.
+        // A first proposal opens the node's own session, so that the message loss below hits a proposal and not the opening.
         cluster.clients.propose(&mut cluster.nodes[follower], false);
         cluster.run(50, 0);
         cluster.faults.lose = lose;

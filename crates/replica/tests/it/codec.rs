@@ -279,8 +279,8 @@ fn a_count_above_the_bytes_is_refused_before_memory_is_taken() {
     }
 }
 
-/// Decodes messages that are cut at every byte, and a hundred thousand random changes of bytes and lengths. The result is an error or a value,
-/// never a panic. A value is encoded to the same bytes again, so each message has one encoding.
+/// Decodes messages that are truncated at every byte, and a hundred thousand randomly damaged ones. The result is an error or a value, never a panic.
+/// A decoded message (other than a Raft message) stays equal when it is encoded and decoded again.
 #[test]
 fn damaged_bytes_never_panic() {
     let mut state = 7u64;
@@ -310,9 +310,9 @@ fn damaged_bytes_never_panic() {
             let cut = bytes.slice(..end);
             match kind {
                 None => drop(CommandEnvelope::decode(&cut)),
-                // A status may have any length, so a cut is not noticed.
+                // A status may have any length, so the decoder cannot detect a truncated status.
                 Some(7) if end >= 8 => {}
-                // The same holds for the content of a snapshot piece.
+                // The content of a snapshot piece may have any length, so the decoder cannot detect a truncated piece.
                 Some(9) if end >= 36 => {}
                 Some(kind) => {
                     assert!(peer_codec::decode(*kind, cut.clone()).is_err(), "kind {kind} cut at {end}")

@@ -84,7 +84,7 @@ fn notes_of_other_indices_and_of_strangers_are_compared_with_nothing() {
     check(3, &[(2, 192, false), (3, 192, false), (9, 64, false), (8, 64, false), (7, 64, false)], &[]);
 }
 
-/// Marks of peers that are ahead are kept until this node gets there. Marks that are very far ahead do not push them out.
+/// State marks of peers that are ahead are kept until this node reaches their index. Marks that are very far ahead do not evict them.
 #[test]
 fn a_node_that_is_behind_is_compared_when_it_gets_there() {
     let (mut solo, _) = leader_with_two_marks(3);

@@ -1,4 +1,4 @@
-//! A node with a full disk refuses proposals at once, and accepts them again when there is room.
+//! A node with a full disk refuses proposals at once, and accepts them again when there is disk space.
 
 use quorate_core::config::Config;
 use quorate_core::entry::{Entry, Membership, Payload};
@@ -90,8 +90,8 @@ fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
     assert!(effects.iter().any(forwards), "it goes to the leader");
 }
 
-/// The installation of a snapshot is a write of its own. If an earlier write finds the disk full, the installation is refused too: without it,
-/// the log would be cut and no snapshot would be in its place. Found by the simulator (seed 1795420000000238), with two hundred waiting writes.
+/// Regression test: if a write finds the disk full, a later write that installs a snapshot is refused too. The log must not be compacted then,
+/// because no snapshot covers it. Found by the simulator (seed 1795420000000238), with two hundred waiting writes.
 #[test]
 fn a_full_disk_cuts_nothing_behind_a_snapshot_that_is_not_installed() {
     let mut node = Node::new();

@@ -98,7 +98,7 @@ pub(crate) struct Node {
     pub(crate) applier: Applier<Ledger>,
     hard_state: HardState,
     log: Vec<Entry>,
-    /// Writes that are not durable yet, each with the time at which it will be.
+    /// Writes that are not durable yet, each with the time at which it becomes durable.
     writes: VecDeque<(u64, Write)>,
     /// The work of the applier, each with the time at which it is done.
     applies: VecDeque<(u64, Work)>,
@@ -118,9 +118,9 @@ pub(crate) struct Clients {
     next_ticket: u64,
     next_command: u64,
     open: BTreeMap<Ticket, Asked>,
-    /// The highest position in any answer.
+    /// The highest position in the `Ledger` that any caller has seen in an answer.
     told: u64,
-    /// The positions in the answers, by command.
+    /// For each answered command, its position in the `Ledger` according to the answer.
     places: BTreeMap<u64, u64>,
     /// Commands that were refused with the promise that they are never applied.
     never: BTreeSet<u64>,
@@ -132,7 +132,7 @@ pub(crate) struct Clients {
 #[derive(Debug)]
 struct Asked {
     node: NodeId,
-    /// The value of `told` when the call was made.
+    /// The highest position in the `Ledger` that any caller had seen when this call was made.
     floor: u64,
     what: Ask,
 }
@@ -528,8 +528,8 @@ impl Clients {
         }
     }
 
-    /// A proposal was answered. This happens once. The position is above all positions that were known when the call was made, and repeated calls
-    /// get the same one.
+    /// Checks the answer to a proposal: each call is answered once, a command without a key gets a `Ledger` position above all positions known at the
+    /// time of the call, and a repeated command gets the same position.
     fn on_answer(&mut self, ticket: Ticket, outcome: Outcome) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
         let Ask::Add { command, keyed } = asked.what else { panic!("a read is not answered as a proposal") };

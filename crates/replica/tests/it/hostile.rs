@@ -19,7 +19,7 @@ fn refused(solo: &mut Solo, message: &PeerMessage) {
     assert_eq!(solo.ignored.len(), told + 1, "{message:?}");
 }
 
-/// One forwarded command raised the feature level above that of all binaries. Every node stopped, at every start.
+/// Regression test: one forwarded command could raise the feature level above that of all binaries. Every node then stopped, at every start.
 #[test]
 fn a_forwarded_command_passes_the_checks_of_a_callers() {
     let mut solo = Solo::leader_of(3, |_| {});
@@ -64,7 +64,7 @@ fn an_envelope_in_the_name_of_another_node_is_refused() {
     refused(&mut solo, &PeerMessage::Raft(envelope));
 }
 
-/// A peer that was not asked could answer a proposal, and the caller got the invented answer.
+/// Regression test: a peer that was not asked could answer a proposal, and the caller got the forged answer.
 #[test]
 fn only_the_node_that_was_asked_answers_a_proposal() {
     let mut solo = Solo::follower(|_| {});

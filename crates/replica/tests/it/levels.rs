@@ -15,7 +15,7 @@ use quorate_replica::request::{CommandEnvelope, CommandKind};
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
-/// A state machine with this highest feature level. Its replies contain the level in force.
+/// A state machine that understands feature levels up to the given number. It replies with the current level of the cluster.
 struct Release(u16);
 
 impl StateMachine for Release {
@@ -43,7 +43,7 @@ impl StateMachine for Release {
     }
 }
 
-/// The version of the engine, and of the state machine.
+/// A feature level from its two parts: the level of the engine and the level of the state machine.
 fn level(engine: u16, machine: u16) -> Level {
     Level { engine, machine }
 }
@@ -106,7 +106,7 @@ fn what_is_no_level_is_refused_and_changes_nothing() {
     assert!(applied.answers.iter().all(|answer| malformed(&answer.outcome)));
 }
 
-/// T60: during an upgrade, some members would apply commands that others do not understand, or understand differently.
+/// T60: the applier must stop at a feature level that it does not understand, or members could apply a command differently during an upgrade.
 #[test]
 fn a_binary_that_does_not_understand_the_level_applies_nothing_behind_it() {
     for (newer, understood) in [(level(1, 2), level(2, 1)), (level(2, 1), level(1, 2))] {

@@ -1,4 +1,4 @@
-//! Q01: what a node does when a peer refuses it because it knows a newer start of the node's data folder.
+//! Q01: how a node reacts when a peer refuses the connection because the peer has seen a newer start of the node.
 
 use quorate_core::message::{Loss, Message};
 use quorate_core::types::{EntryId, Index, NodeId};
@@ -7,7 +7,8 @@ use quorate_replica::peer_message::PeerMessage;
 
 use crate::solo::{PEER, Solo, raft};
 
-/// The number is raised only when it is durable that the node is behind: after a crash in between, the peers would take it for a sound one.
+/// The node raises its start number only after it has durably marked itself as behind. Otherwise, after a crash between the two steps, the peers
+/// would treat the older copy of the data folder as up to date.
 #[test]
 fn an_older_copy_takes_a_higher_number_once_it_is_durably_behind() {
     let mut solo = Solo::new(3, |_| {});
@@ -34,8 +35,8 @@ fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
     assert!(!solo.replica.raft().is_behind() && solo.starts.is_empty());
 }
 
-/// The peer refuses this node again only after the node has caught up with the leader. If the same start marked the node as behind again, that
-/// would go on without an end, and the peer would never accept the node.
+/// The peer's second refusal arrives after the node has caught up with the leader. If that refusal marked the node as behind again, the cycle could
+/// repeat for ever, and the peer would never accept the node.
 #[test]
 fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
     let mut solo = Solo::follower(|_| {});

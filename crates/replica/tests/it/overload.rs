@@ -1,4 +1,4 @@
-//! Overload, at the leader and at a node that forwards proposals to it: callers are told at once.
+//! Overload, at the leader and at a node that forwards proposals to it: callers get `Overloaded` at once.
 
 use quorate_core::config::Config;
 use quorate_core::entry::Membership;
@@ -44,7 +44,7 @@ fn a_leader_without_room_refuses_its_own_callers_at_once() {
     assert_eq!(refused.len() + pending_len, 20, "those that got a place in the log wait for it");
 }
 
-/// While the leader is overloaded, other nodes refuse new proposals at once. If they waited, they would keep others out, with the same result.
+/// While the leader is overloaded, other nodes refuse new proposals at once. Waiting proposals would only fill the queue until others are refused.
 #[test]
 fn a_leader_without_room_is_passed_on_to_callers_at_once() {
     let mut solo = Solo::follower(|config| config.retry_pause_ticks = 20);
@@ -72,7 +72,7 @@ fn what_was_refused_for_want_of_room_is_sent_again_ever_more_rarely() {
         assert_eq!(solo.forwarded().len(), 1, "twice as many at most");
     }
     assert_eq!(solo.outcomes(), []);
-    // A new leader ends the pause.
+    // A new leader ends the pause between retries.
     solo.turn(vec![answer(PEER, ticket, ForwardAnswer::Overloaded)]);
     let heartbeat = heartbeat(0, 1);
     solo.turn(vec![raft(NodeId::new(3), 2, heartbeat)]);

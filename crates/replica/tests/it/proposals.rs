@@ -96,10 +96,10 @@ fn a_proposal_is_sent_again_as_it_was_until_it_is_answered() {
     assert_eq!(solo.forwarded(), []);
     solo.tick(1);
     assert_eq!(solo.forwarded(), std::slice::from_ref(&first), "no answer is as good as a refusal");
-    // The same leader in a later term may have lost it, so it is sent again at once.
+    // The same node leads in a later term. It may have lost the proposal, so the proposal is sent again at once.
     solo.turn(vec![raft(PEER, 2, heartbeat(0, 1))]);
     assert_eq!(solo.forwarded(), std::slice::from_ref(&first));
-    // Another leader gets it at once. A late refusal of the earlier leader changes nothing.
+    // A new leader gets the proposal at once. A late refusal from the earlier leader changes nothing.
     let other = NodeId::new(3);
     solo.turn(vec![raft(other, 3, heartbeat(0, 1))]);
     assert_eq!(solo.forwarded(), [(other, first.1, first.2.clone())]);
@@ -122,7 +122,7 @@ fn a_proposal_that_was_sent_ends_as_unknown_when_its_time_is_over() {
     assert_eq!(solo.outcomes(), [(1, Err(ProposeError::TimedOut))], "a copy of the message may be under way");
 }
 
-/// A caller may have a shorter timeout than the node. It is also told exactly whether the proposal was sent.
+/// A caller may have a shorter timeout than the node. The error still says whether the proposal was sent.
 #[test]
 fn a_proposal_whose_caller_waits_for_less_ends_earlier_and_as_exactly() {
     let impatient = |ticket, amount| {
@@ -220,7 +220,7 @@ fn who_forwarded_is_told_at_once_that_the_leadership_is_lost() {
     assert_eq!(solo.replica.status().forwarded_len, 0);
 }
 
-/// The reply would not fit a frame. It was dropped, and the peer asked for it again until the timeout, although the outcome was known.
+/// Regression test: a reply that did not fit a frame was dropped, and the peer retried until its timeout, although the outcome was known.
 #[test]
 fn a_reply_that_is_too_large_to_travel_is_told_as_applied() {
     let mut solo = Solo::leader(|config| config.reply_bytes_max = 7);

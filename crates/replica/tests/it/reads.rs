@@ -23,7 +23,7 @@ fn a_read_waits_until_the_applier_was_handed_its_index() {
     assert_eq!(solo.reads, [(Ticket(9), Ok(through))]);
 }
 
-/// The time in reads: a lease in the state ends although no entry is appended.
+/// The time that a read sees advances even if no entry is appended, so a lease that is stored in the state machine can expire.
 #[test]
 fn the_time_of_a_read_passes_while_the_log_is_idle() {
     let mut solo = Solo::leader(|_| {});
@@ -53,7 +53,7 @@ fn only_the_answer_to_an_open_question_serves_a_read() {
     solo.turn(vec![Input::Read { ticket: Ticket(1) }, Input::Read { ticket: Ticket(2) }]);
     let (to, first) = question(&mut solo);
     assert_eq!(to, PEER);
-    // After a restart the numbers start elsewhere, so they never match those of earlier read requests.
+    // After a restart, request numbers begin at a different value, so they never match those of earlier read requests.
     let mut restarted = Solo::follower(|config| config.session = u128::from(u64::MAX) << 3);
     restarted.turn(vec![Input::Read { ticket: Ticket(1) }]);
     assert_ne!(question(&mut restarted).1, first);

@@ -19,17 +19,17 @@ pub(crate) struct Script {
     pub(crate) applier: Applier<Tally>,
 }
 
-/// A command.
+/// A command in a test script.
 #[derive(Clone, Debug)]
 pub(crate) enum Ask {
     Open(u128),
-    /// Session, sequence, acknowledged, amount.
+    /// Adds an amount within a session. Fields: session, sequence, acknowledged sequence, amount.
     Add(u128, u64, u64, u64),
-    /// Key, amount.
+    /// Adds an amount under a request key. Fields: key, amount.
     Key(&'static str, u64),
-    /// Key, amount, how long ago the client sent the first copy.
+    /// A retry of a request with a key. Fields: key, amount, milliseconds since the first attempt.
     Again(&'static str, u64, u64),
-    /// Session, sequence, body that does not decode.
+    /// A command whose body does not decode. Fields: session, sequence.
     Bad(u128, u64),
 }
 
@@ -40,7 +40,7 @@ impl Script {
         Script { applier: Applier::new(Tally::default(), Level::FIRST, limits) }
     }
 
-    /// Applies one command at uptime `at_ms`, when the wall clock shows the same.
+    /// Applies one command whose entry has `at_ms` as both its uptime and its timestamp.
     pub(crate) fn ask(&mut self, at_ms: u64, ask: &Ask) -> Outcome {
         self.ask_by(at_ms, at_ms, ask)
     }
@@ -153,7 +153,7 @@ fn what_is_acknowledged_is_forgotten_and_never_applied_again() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(1, 2, 1, 1), ok(2)),
             (0, Add(1, 1, 0, 1), Err(ProposeError::Forgotten)),
-            // An acknowledgement never falls, and a request does not acknowledge itself or what comes after it.
+            // The acknowledged sequence never falls, and a request cannot acknowledge its own sequence or a later one.
             (0, Add(1, 2, 99, 1), ok(2)),
             (0, Add(1, 3, 99, 1), ok(3)),
             (0, Add(1, 3, 0, 1), ok(3)),
@@ -326,11 +326,11 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // It is unknown whether "d" is new, because a copy of it may be under way for KEY_DELAY_MS.
+                // The new key "d" is refused: a copy may have been sent up to `KEY_DELAY_MS` ago, and a key of that time was evicted.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // "b" is evicted now. A client that has been retrying for longer may use an evicted key.
+                // "b" is evicted now. An unknown key is refused if its first attempt may be as old as "b".
                 (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
                 (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
                 (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),
@@ -339,7 +339,7 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
     }
 }
 
-/// Q06: keys are measured by the uptime. The wall clock may jump by years, or stand still while it waits for real time.
+/// Q06: the age of keys is measured by the uptime, because the timestamps of entries may jump by years, or stay constant for a long time.
 #[test]
 fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
     let year_ms = 365 * 24 * 60 * 60 * 1_000;

@@ -79,7 +79,7 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     assert!((20..60).contains(&count), "as much log as the snapshot is long: {count} commands");
 }
 
-/// The log between the last two snapshots is kept for peers that are a little behind. All of the log is kept for a peer that fetches a snapshot.
+/// The log between the last two snapshots is kept for peers that are a little behind. If a peer fetches a snapshot, all entries after it are kept.
 #[test]
 fn the_log_is_cut_behind_the_slowest_peer_but_not_further_back_than_one_snapshot() {
     let mut solo = Solo::leader_of(3, often);

@@ -49,7 +49,7 @@ pub(crate) struct Solo {
     pub(crate) snapshots: Vec<Effect>,
     /// The steps for distributed traces, in order.
     pub(crate) traces: Vec<LeaderTrace>,
-    /// `StartAbove` with its number and `Superseded` as `None`, in order.
+    /// The effects about start numbers, in order: `Some(known)` for `StartAbove`, `None` for `Superseded`.
     pub(crate) starts: Vec<Option<u64>>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) const PEER: NodeId = NodeId::new(2);
 
 impl Solo {
     pub(crate) fn new(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
-        // If nodes 2 and 3 are not voters, they were members once. So their messages are accepted.
+        // `id_given: 3` makes nodes 2 and 3 former members if they are not voters, so that their messages are accepted.
         let members = Membership::of_voters((1..=voters).map(NodeId::new));
         Solo::of(Stored::bootstrap(Membership { id_given: 3, ..members }), change)
     }

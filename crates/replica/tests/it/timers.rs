@@ -15,7 +15,7 @@ use quorate_replica::session::SessionLimits;
 use crate::applier::{TIMER, Tally, envelope};
 use crate::solo::{PEER, Solo, propose, raft};
 
-/// How many wake entries wait for the applier or were applied: the first three entries are those of the start, then comes the timer.
+/// How often the state machine was woken.
 fn woken(solo: &Solo) -> usize {
     solo.applier.state().woken.len()
 }
@@ -29,7 +29,7 @@ fn the_leader_wakes_the_state_machine_once_and_not_early() {
     solo.apply();
     assert!((40..=50).contains(&solo.replica.next_deadline_ticks()), "the next turn is due with the timer");
 
-    // Each turn takes a millisecond, and the applier stands still for some time after the timer is due.
+    // Each turn takes a millisecond. The test does not run the applier, so the timer becomes due but does not fire.
     for _ in 0..100 {
         solo.tick(1);
         assert_eq!(woken(&solo), 0);
@@ -83,8 +83,8 @@ fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
     assert_eq!(woken, [Index(3)]);
 }
 
-/// The wake entry and entries before it are replaced, so the log of the next leadership is shorter than the old one. No client waits then,
-/// and the timer has to fire all the same.
+/// Another leader replaces the wake entry and the entries before it, so this node leads again with a shorter log. The timer must still fire, even
+/// though no client appends further entries.
 #[test]
 fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     let mut solo = Solo::leader_of(3, |_| {});

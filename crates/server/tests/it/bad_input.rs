@@ -45,7 +45,7 @@ async fn malformed_json_is_told_with_line_and_column() {
     assert_eq!(count["total"], 0, "nothing was created");
 }
 
-/// A browser sends the other media types to other origins without asking the server first, but not `application/json`.
+/// A browser sends forms and plain text to other origins without a CORS preflight, so the server must refuse these media types.
 #[tokio::test]
 async fn only_json_is_read_as_json() {
     let cluster = Cluster::one().await;
@@ -98,7 +98,7 @@ async fn begin_body(cluster: &Cluster, length: usize) -> TcpStream {
     stream
 }
 
-/// Q12: 128 requests that announced a body and sent no bytes blocked all writes of a node.
+/// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a node (Q12).
 #[tokio::test]
 async fn announced_bodies_take_no_memory_and_block_no_write() {
     let cluster = Cluster::one().await;

@@ -8,7 +8,7 @@ use crate::support::{BOUND, Cluster, get, post, tell};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
-/// The position of the leader that the first server knows. Without a leader this waits for the next one.
+/// The position of the leader in `cluster.servers`, according to the first server. Waits until there is a leader.
 async fn leader(cluster: &Cluster) -> usize {
     let status = cluster.servers[0].node().wait(|status| status.leader != 0).await.unwrap();
     usize::try_from(status.leader).unwrap() - 1
@@ -140,10 +140,10 @@ async fn without_a_quorum_nothing_is_promised() {
         "a read is never stale: {problem}"
     );
     assert_eq!(problem["fate"], "not_accepted");
-    // Without a known leader the node keeps the proposal. So it can answer "not accepted", even after a short timeout.
+    // A node that knows no leader does not forward the proposal. So it can answer "not accepted", even after a short timeout.
     while !cluster.get("/v1/cluster?timeout=50ms").await.1["leader"].is_null() {}
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=100ms"), r#"{"event":"start"}"#);
-    // The same holds for changes of the cluster. An answer without a known leader must not name the dead one.
+    // Membership changes and transfers are also answered "not accepted". The answer must not name the dead leader.
     for ask in [
         ask,
         post("/v1/cluster/members/3?timeout=100ms", "").method("DELETE"),
@@ -202,7 +202,7 @@ async fn the_leadership_moves_to_the_chosen_node_and_a_stopping_leader_hands_it_
     }
     cluster.hand_over(3).await;
     cluster.servers.remove(2).shutdown().await;
-    // A test of the crate `quorate` shows that this does not need an election timeout.
+    // A leader hands over when it stops. A test in the crate `quorate` checks that the handover needs no election timeout.
     let leads = |told: &Value| told["leader"] == 1 || told["leader"] == 2;
     cluster.get_until("/v1/cluster", |status, told| status == 200 && leads(told)).await;
 }
@@ -255,7 +255,7 @@ async fn members_come_and_go() {
 #[tokio::test]
 async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
     let cluster = Cluster::three().await;
-    // The level rises when the leader has heard from all nodes.
+    // The feature level rises when the leader has heard from all nodes.
     let begin = Instant::now();
     let metrics = || tell(cluster.servers[0].api_address(), get("/metrics"));
     while !String::from_utf8_lossy(&metrics().await.body).contains("\nquorate_feature_level 4\n") {

@@ -88,7 +88,7 @@ segment_bytes = 33_554_432
     }
 }
 
-/// `GET /v1/config` shows all settings to every client.
+/// Secrets must be masked, because `GET /v1/config` shows all settings.
 #[test]
 fn a_setting_whose_name_speaks_of_a_secret_is_masked() {
     let dump = ServerConfig::default().dump();

@@ -1,4 +1,4 @@
-//! Connections: HTTP/1.1 and HTTP/2 on one port, idle connections, the limits, and the end of the server.
+//! Connections: HTTP/1.1 and HTTP/2 on one port, idle connections, the limits, and server shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ async fn both_versions_of_http_share_the_port() {
     assert_eq!(cluster.check(get(&format!("{INSTANCES}/a")).h2c()).await.0, 200);
 }
 
-/// Waits until the server closes the connection after these bytes.
+/// Sends `bytes`, and waits until the server closes the connection.
 async fn closed_after(cluster: &Cluster, bytes: &str) {
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     stream.write_all(bytes.as_bytes()).await.unwrap();
@@ -45,7 +45,7 @@ async fn open_connections(cluster: &Cluster) -> u64 {
     line.unwrap().parse().unwrap()
 }
 
-/// Q12: if a client did not read its answers, the server kept them in memory forever.
+/// Regression test: if a client did not read its answers, the server kept them in memory forever (Q12).
 #[tokio::test]
 async fn a_client_that_does_not_read_its_answers_is_cut_off() {
     let cluster = Cluster::one_with(|config| config.timeouts.answer = Duration::from_millis(200)).await;
@@ -62,7 +62,7 @@ async fn a_client_that_does_not_read_its_answers_is_cut_off() {
     }
 }
 
-/// Q12: an HTTP/2 connection that answers pings but sends no requests stayed open forever.
+/// Regression test: an HTTP/2 connection that answers pings but sends no requests stayed open forever (Q12).
 #[tokio::test]
 async fn an_idle_connection_of_http2_ends() {
     let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_millis(200)).await;

@@ -19,7 +19,7 @@ on.poke = "ignore"
 type = "final"
 "#;
 
-/// Q12: the list of machines had no pages and could become very large.
+/// Regression test: the list of machines had no pages and could become very large (Q12).
 #[tokio::test]
 async fn machines_come_in_pages() {
     let cluster = Cluster::one().await;

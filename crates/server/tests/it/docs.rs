@@ -55,7 +55,7 @@ fn words(command: &str) -> Vec<String> {
     words
 }
 
-/// The fenced blocks of a language.
+/// The fenced code blocks in `docs/http.md` that are marked with `language`.
 fn block(language: &str) -> Vec<String> {
     let fences = PAGE.split("```").skip(1).step_by(2);
     fences.filter_map(|fence| fence.strip_prefix(language)?.strip_prefix('\n')).map(str::to_owned).collect()
@@ -90,9 +90,9 @@ fn mask(value: &mut Value) {
             if fields.contains_key("ok") {
                 fields.remove("detail");
             }
-            // The leader has none, and any node may lead.
+            // The leader reports no clock skew, and any node may be the leader.
             fields.remove("clock_skew_ms");
-            // Only a node that has just received proposals has them.
+            // Only a node that has recently received proposals reports commit latencies.
             fields.remove("commit_p50_us");
             fields.remove("commit_p99_us");
             for (name, value) in fields {

@@ -41,7 +41,7 @@ async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     lines.push(line("a", Some("reset")));
     lines.push(line("a", Some("stop")));
     for node in &cluster.servers {
-        // The same lines again are rejected, but in the same order.
+        // Each node gets the same batch. Only the first batch creates the instance, but every line is always answered.
         let told = answers(node.api_address(), batch(&lines)).await;
         assert_eq!(told.len(), lines.len());
         let is_first = told[0]["outcome"] == "created";
@@ -157,7 +157,7 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     assert!(stopping.elapsed() < Duration::from_secs(60), "{:?}", stopping.elapsed());
 }
 
-/// Receives events, and refuses the first `refuse` of them.
+/// Starts a webhook receiver that refuses the first `refuse` deliveries.
 async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Value)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/events", listener.local_addr().unwrap());
@@ -215,7 +215,7 @@ async fn a_hook_gets_each_event_in_order_also_after_refusals_and_another_leader(
         let (signature, event) = tokio::time::timeout(BOUND, received.recv()).await.unwrap().unwrap();
         assert!(signature.unwrap().starts_with("t="), "it is signed");
         let got: u64 = event["id"].as_str().unwrap().parse().unwrap();
-        // After another leader some events may come again, but none may be missing.
+        // After a leader change some events may be delivered again, but none may be missing.
         assert!(event["machine"] == "door" && (got == id || next.contains(&got)), "{event} instead of {id}");
         if next.insert(got) {
             return;
@@ -268,7 +268,7 @@ async fn many_lines_of_one_instance_are_decided_in_their_order() {
     cluster.stop().await;
 }
 
-/// An event can be in the state and in the queue of a new reader.
+/// A new reader can get the same event twice, from the stored feed and from its queue of live events. It must return the event only once.
 #[tokio::test]
 async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     let cluster = Cluster::one().await;
@@ -299,7 +299,7 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     cluster.stop().await;
 }
 
-/// Otherwise the next leader would pass over it.
+/// If a refused event counted as delivered, the next leader would skip it.
 #[tokio::test]
 async fn an_event_that_a_hook_refuses_does_not_count_as_delivered() {
     let cluster = Cluster::one().await;
@@ -312,7 +312,7 @@ async fn an_event_that_a_hook_refuses_does_not_count_as_delivered() {
     cluster.stop().await;
 }
 
-/// A line above the limit was accepted if its end arrived in the same piece as the byte that passed the limit.
+/// Regression test: an oversized line was accepted if its end arrived in the same chunk as the first byte above the limit.
 #[tokio::test]
 async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     let cluster = Cluster::one().await;
@@ -328,7 +328,7 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     cluster.stop().await;
 }
 
-/// After a line had timed out, the next lines of its instance were sent. So they overtook its retry.
+/// Regression test: after a batch line timed out, later lines for the same instance were still proposed, and overtook its retry.
 #[tokio::test]
 async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     let mut cluster = Cluster::three().await;

@@ -1,4 +1,4 @@
-//! The page `docs/metrics.md` is made of the answer of `/metrics` and of `deploy/alerts.yml`. The alerts and the dashboard name only metrics that exist.
+//! Generates `docs/metrics.md` from `/metrics` and `deploy/alerts.yml`. Checks that the alerts and the dashboard use only existing metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -30,7 +30,7 @@ A test makes this page. After a change of a metric or an alert run `QUORATE_PAGE
 /// The metrics in the answer of a node: the type and the description by name.
 async fn metrics() -> BTreeMap<String, (String, String)> {
     let cluster = Cluster::one().await;
-    // Metrics with labels appear with their first value.
+    // A metric with labels appears only after its first sample, so send one request.
     cluster.post("/v1/machines/lifecycle/instances", "{}").await;
     let told = tell(cluster.address(), get("/metrics")).await;
     let page = String::from_utf8(told.body.to_vec()).unwrap();
@@ -47,7 +47,7 @@ async fn metrics() -> BTreeMap<String, (String, String)> {
     described.collect()
 }
 
-/// The alerts: each line `key: "value"` below a line `- alert: NAME`. YAML reads such a value like JSON.
+/// Parses the alerts: each line `key: "value"` below a line `- alert: NAME`. The quoted YAML values are read as JSON strings.
 fn alerts(text: &str) -> Vec<(String, BTreeMap<String, String>)> {
     let mut alerts: Vec<(String, BTreeMap<String, String>)> = Vec::new();
     for line in text.lines().map(str::trim) {
@@ -114,14 +114,14 @@ async fn the_page_lists_every_metric_and_alert_and_these_name_only_existing_metr
     }
 }
 
-/// Prometheus reads the rules, each alert fires in a sick cluster, and none in a healthy one.
+/// Prometheus reads the rules, each alert fires in an unhealthy cluster, and none in a healthy one.
 #[test]
 fn every_alert_fires_when_it_should() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let mut promtool = Command::new("promtool");
     match promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(folder).output() {
         Ok(output) => assert!(output.status.success(), "{output:?}"),
-        // The gate counts this line. The test harness hides the output of `println!`.
+        // The CI gate counts "skipped" lines. Write to stderr directly, because the test harness hides the output of `println!`.
         Err(error) => writeln!(std::io::stderr(), "\nskipped: promtool does not run: {error}").unwrap(),
     }
 }

@@ -1,10 +1,10 @@
-//! The OpenAPI description fits the real answers.
+//! The OpenAPI description matches the real answers.
 
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, get, json_of, post, put_toml, tell};
 
-/// The first place where a value does not fit its schema. Fields without a description count too.
+/// Describes the first mismatch between a value and its schema. A field that the schema does not list is a mismatch too.
 fn misfit(page: &Value, schema: &Value, value: &Value, place: &str) -> Option<String> {
     if let Some(reference) = schema["$ref"].as_str() {
         return misfit(page, page.pointer(&reference[1..]).expect(reference), value, place);

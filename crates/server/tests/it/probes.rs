@@ -1,4 +1,4 @@
-//! `/livez` and `/readyz`.
+//! Tests of the health probes `/livez` and `/readyz`.
 
 use serde_json::{Value, json};
 

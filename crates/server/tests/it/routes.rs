@@ -19,7 +19,7 @@ async fn the_first_page_names_every_route_and_each_of_them_exists() {
     }
 }
 
-/// Q16: a web page of another origin could change the cluster. Such a page can send the three media types below, or no media type.
+/// Regression test: a web page of another origin could change the cluster (Q16). Such a page can send the three media types below, or no media type.
 #[tokio::test]
 async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked() {
     let cluster = Cluster::one().await;
@@ -46,7 +46,7 @@ async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked(
     assert_eq!(cluster.get("/v1/machines").await, before);
 }
 
-/// Q16: every `Host` was accepted, so a web page could read every answer with DNS rebinding.
+/// Regression test: every `Host` was accepted, so a web page could read every answer with DNS rebinding (Q16).
 #[tokio::test]
 async fn no_route_answers_for_a_host_that_is_none_of_the_servers() {
     let cluster = Cluster::one_with(|config| config.listen.hosts = vec!["api.example.com".to_owned()]).await;
@@ -62,7 +62,7 @@ async fn no_route_answers_for_a_host_that_is_none_of_the_servers() {
     }
 }
 
-/// The path of a route. Without a mistake the answer of the feed would never end.
+/// A request path for a route. `/v1/watch` gets an invalid `from`, because a valid request would stream forever.
 fn path_of(route: &serde_json::Value) -> String {
     let path = route["path"].as_str().unwrap().replace("{file}", "console.js").replace(['{', '}'], "");
     if path == "/v1/watch" { path + "?from=x" } else { path }

@@ -1,4 +1,4 @@
-//! The start and the end of a server: messages for each failure, and acknowledged writes after a restart.
+//! Server start and shutdown: each failure has a message, and acknowledged writes survive a restart.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -76,7 +76,7 @@ async fn settings_that_do_not_fit_are_refused_before_anything_is_bound() {
     assert!(text.contains("host:port"), "{text}");
 }
 
-/// In a container, or if a node listens on all addresses, its address for others differs from the listen address.
+/// In a container, or if a node listens on all addresses, its advertised address differs from the listen address.
 #[tokio::test]
 async fn where_others_reach_a_node_may_be_said_apart_from_where_it_listens() {
     let cluster = Cluster::one_with(|config| {

@@ -1,4 +1,4 @@
-//! Starts servers and sends requests for the tests. [`Cluster::check`] also checks the rules for all answers.
+//! Starts servers and sends requests for the tests. [`Cluster::check`] also checks that each answer is well-formed.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -21,7 +21,7 @@ pub(crate) struct Cluster {
     pub(crate) directory: TempDir,
 }
 
-/// A request.
+/// An HTTP request that a test sends.
 #[derive(Clone, Debug)]
 pub(crate) struct Ask {
     pub(crate) method: &'static str,
@@ -31,7 +31,7 @@ pub(crate) struct Ask {
     version: Version,
 }
 
-/// An answer.
+/// An HTTP response that a test has received.
 #[derive(Debug)]
 pub(crate) struct Told {
     pub(crate) status: u16,
@@ -53,12 +53,12 @@ pub(crate) fn settings(directory: &Path) -> ServerConfig {
 }
 
 impl Cluster {
-    /// A cluster of one.
+    /// Starts a cluster with one node.
     pub(crate) async fn one() -> Cluster {
         Cluster::one_with(|_| ()).await
     }
 
-    /// A cluster of one with other settings.
+    /// Starts a cluster with one node, after `change` has adjusted the settings.
     pub(crate) async fn one_with(change: impl FnOnce(&mut ServerConfig)) -> Cluster {
         let directory = tempfile::tempdir().unwrap();
         let mut config = settings(&directory.path().join("1"));
@@ -76,7 +76,7 @@ impl Cluster {
         Cluster::three_with(|_| ()).await
     }
 
-    /// A cluster with three nodes and other settings.
+    /// Starts a cluster with three nodes, after `change` has adjusted the settings.
     pub(crate) async fn three_with(change: impl Fn(&mut ServerConfig)) -> Cluster {
         let directory = tempfile::tempdir().unwrap();
         let bind = || TcpListener::bind("127.0.0.1:0").unwrap();
@@ -111,7 +111,7 @@ impl Cluster {
         self.check_on(0, ask).await
     }
 
-    /// Sends a request to one server and checks the rules for all answers; see [`json_of`].
+    /// Sends a request to one server and checks that the answer is well-formed; see [`json_of`].
     pub(crate) async fn check_on(&self, server: usize, ask: Ask) -> (u16, Value) {
         let told = tell(self.servers[server].api_address(), ask.clone()).await;
         json_of(&ask, &told)
@@ -160,7 +160,7 @@ impl Cluster {
     }
 }
 
-/// The body as JSON. This checks that the media type and the status fit, and that a problem has a hint and no internals.
+/// Parses the body as JSON. Also checks the media type and the status, and that an error has a hint and shows no server internals.
 pub(crate) fn json_of(ask: &Ask, told: &Told) -> (u16, Value) {
     let media_type =
         told.headers.get(CONTENT_TYPE).unwrap_or_else(|| panic!("no media type: {ask:?} {told:?}"));
@@ -196,7 +196,7 @@ pub(crate) fn post(path: &str, body: &str) -> Ask {
     get(path).method("POST").header("content-type", "application/json").body(body)
 }
 
-/// A definition in TOML.
+/// A PUT request with a TOML definition as its body.
 pub(crate) fn put_toml(path: &str, body: &str) -> Ask {
     get(path).method("PUT").header("content-type", "application/toml").body(body)
 }

@@ -16,13 +16,13 @@ use tokio::sync::mpsc;
 use crate::support::{BOUND, Cluster, get, post, tell};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
-/// The span of the client.
+/// The id of the client's span.
 const CLIENT: &str = "b7ad6b7169203331";
 
 /// A span as the collector received it.
 #[derive(Clone, Debug)]
 struct Span {
-    /// The node that sent it.
+    /// The node that sent the span.
     from: String,
     attributes: BTreeMap<String, String>,
     span: Value,

@@ -1,4 +1,4 @@
-//! Requests that do not name one transition of one instance: takes, transactions, migrations, deletions.
+//! Tests of the routes for `take`, transactions, migrations and deletions.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ fn take(key: &str, query: &str) -> Ask {
         .header("Idempotency-Key", key)
 }
 
-/// A worker whose connection breaks repeats its call, perhaps on another node. Without the same answer its job would wait until the lease ends.
+/// A worker retries after a broken connection, perhaps on another node. It must get the same job, or that job would be stuck until its timeout.
 #[tokio::test]
 async fn a_repeated_take_gets_the_same_job_on_each_node() {
     let cluster = three().await;
@@ -50,7 +50,7 @@ async fn a_repeated_take_gets_the_same_job_on_each_node() {
     }
 }
 
-/// Workers that wait lose races against each other. What they got in the end must be found again.
+/// Waiting workers compete for jobs, so a call may need several attempts. A retry of the call must return the job that the worker finally got.
 #[tokio::test]
 async fn workers_that_waited_find_their_jobs_again() {
     let cluster = three().await;
@@ -77,7 +77,7 @@ async fn workers_that_waited_find_their_jobs_again() {
     }
 }
 
-/// A follower learns of a commit a little later than the leader.
+/// A follower learns of a commit later than the leader, but a `take` on the follower must still see all jobs that were created before.
 #[tokio::test]
 async fn a_take_sees_the_jobs_that_exist_when_it_begins() {
     let cluster = three().await;

@@ -8,19 +8,19 @@ use super::by_node::ByNode;
 use super::log_matching::position;
 use super::violation::Violation;
 
-/// For each leader what it has heard of each follower.
+/// For each leader, the acknowledgements that it has received from each follower.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged(ByNode<ByNode<Heard>>);
 
-/// What a leader has heard of a follower.
+/// The acknowledgements that a leader has received from one follower.
 #[derive(Debug, Default)]
 struct Heard {
-    /// In this term.
+    /// The term in which the leader received the acknowledgements.
     term: Term,
     now: Answers,
-    /// The same before the turn in which the leader heard the last answer. A heartbeat that leaves in that turn may be older than the answer.
+    /// The value of `now` before the turn in which the leader received the last answer. A heartbeat sent in that turn may predate the answer.
     before: Answers,
-    /// When that turn was, in microseconds.
+    /// The time of the turn in which the leader received the last answer, in microseconds.
     turn_us: u64,
     /// The round of the last heartbeat, and the entry that it has to name.
     named: (u64, EntryId),
@@ -30,12 +30,12 @@ struct Heard {
 struct Answers {
     /// The last entry that the follower has acknowledged.
     last: EntryId,
-    /// Whether the follower has answered a heartbeat. Leaders name entries only from then on.
+    /// Whether the follower has answered a heartbeat. Only after that do heartbeats name the follower's last acknowledged entry.
     is_sealed: bool,
 }
 
 impl Acknowledged {
-    /// A leader takes in an answer. `log` is the leader's log.
+    /// Records a follower's response that a leader receives. `log` is the leader's log.
     pub(super) fn on_answer(
         &mut self,
         (leader, now_us): (NodeId, u64),
@@ -66,16 +66,16 @@ impl Acknowledged {
         {
             heard.now.is_sealed |= *seal != 0;
             if *loss != 0 {
-                // The leader knows of the loss, and forgets what it has heard. A heartbeat of this turn may leave before the next answer counts.
+                // The follower reports lost data, so the leader forgets its acknowledgements. That also holds for a heartbeat sent in this turn.
                 (heard.now.last, heard.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }
     }
 
-    /// A leader sends a heartbeat, which names `held`. It cannot name an entry that its log has compacted, which is all up to `base`.
+    /// Checks that `held` in a heartbeat is the follower's last acknowledged entry. Entries up to `base` are compacted and need not be named.
     ///
     /// # Errors
-    /// When the follower has acknowledged more than that: a loss of these entries would go unnoticed.
+    /// When the follower has acknowledged entries after `held`: their loss would go unnoticed.
     pub(super) fn on_heartbeat(
         &mut self,
         (leader, now_us): (NodeId, u64),
@@ -95,7 +95,7 @@ impl Acknowledged {
         Err(Violation::safety("a heartbeat names the last entry that the follower has acknowledged", what))
     }
 
-    /// The entry that this heartbeat names, as far as it is known.
+    /// The acknowledged entry that the leader's heartbeat of `round` must name, if the simulator knows it.
     pub(super) fn named(&self, leader: NodeId, to: NodeId, term: Term, round: u64) -> Option<EntryId> {
         let heard = self.0.get(&leader)?.get(&to)?;
         let (newest, id) = heard.named;

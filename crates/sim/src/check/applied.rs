@@ -18,7 +18,7 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// The events that follow are those of the other process of this node.
+    /// When two processes run as `node`, switches this check to the records of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.through.exchange(node);
     }

@@ -1,5 +1,5 @@
-//! What a node holds in memory for others stays within its budgets in bytes, however fast they ask and however slow its disk and its peers
-//! are. Looked at from outside after each turn.
+//! Checks after each turn that a node's uncommitted, in-flight and pending bytes stay within their limits, even with fast clients, a
+//! slow disk or slow peers.
 
 use quorate_core::status::Role;
 use quorate_core::types::{NodeId, Term};
@@ -9,31 +9,31 @@ use super::by_node::ByNode;
 use super::violation::Violation;
 use crate::profile::Limits;
 
-/// The observations about each node that led.
+/// The check of the nodes' memory limits.
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
-    /// Of a node that led when it was last seen: its term, and the bytes that were not committed.
+    /// For each node that led in its last turn: its term and its uncommitted bytes.
     led: ByNode<Option<(Term, usize)>>,
 }
 
-/// What a node holds after a turn.
+/// The bytes that a node holds in memory after a turn.
 struct Held {
     node: NodeId,
-    /// Its term if it leads.
+    /// The node's term, if the node is the leader.
     leads: Option<Term>,
     uncommitted_bytes: usize,
-    /// To the peer that has acknowledged least.
+    /// The highest number of unacknowledged bytes sent to any one peer.
     inflight_bytes: usize,
     pending_bytes: usize,
 }
 
 impl Budgets {
-    /// The events that follow are those of the other process of this node.
+    /// When two processes run as `node`, switches this check to the records of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.led.exchange(node);
     }
 
-    /// Looks at a node after its turn. Returns the names of the budgets that are full.
+    /// Checks the memory limits of a node after its turn. Returns the names of the limits that are reached.
     ///
     /// # Errors
     /// When the node holds more than its budgets allow.
@@ -66,7 +66,7 @@ impl Budgets {
     }
 
     fn check(&mut self, held: &Held, limits: &Limits) -> Result<(), Violation> {
-        // What a leader took over from those before it is not its own choice, and shrinks with each commit.
+        // A new leader may inherit more uncommitted bytes than the limit allows, so the bound includes the bytes of its previous turn.
         let led = self.led.of(held.node);
         let before = led.filter(|(term, _)| Some(*term) == held.leads);
         *led = held.leads.map(|term| (term, held.uncommitted_bytes));
@@ -86,8 +86,7 @@ impl Budgets {
     }
 }
 
-/// What a leader adds of its own in one turn, beside proposals: the first entry of its term, a membership; and one proposal more than fits, for
-/// one is always taken.
+/// How far a leader may exceed a byte limit in one turn: by its no-op entry, a membership entry, and one proposal that is always accepted.
 const OWN_BYTES_MAX: usize = 2 << 10;
-/// About what a command of a client has: a budget with less room than this is full.
+/// The approximate size of a client's command. A budget with fewer free bytes counts as full.
 const COMMAND_BYTES: usize = 32;

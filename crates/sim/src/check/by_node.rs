@@ -1,9 +1,8 @@
-//! What the checks note of each node. A run has a handful of nodes, counted from 1, and something is looked up for each with every event:
-//! the number of a node is its place.
+//! A map from node id to a check's data. Node ids are small and every event needs a look-up, so the map is a vector indexed by id.
 
 use quorate_core::types::NodeId;
 
-/// A value for each node of which something was noted.
+/// A map from node id to a value, stored as a vector.
 #[derive(Debug)]
 pub(super) struct ByNode<T>(Vec<Option<T>>);
 
@@ -14,12 +13,12 @@ impl<T> Default for ByNode<T> {
 }
 
 impl<T> ByNode<T> {
-    /// The notes about this node.
+    /// The value for `node`, if there is one.
     pub(super) fn get(&self, node: &NodeId) -> Option<&T> {
         self.0.get(place(*node))?.as_ref()
     }
 
-    /// The notes about this node; the default value if there are none.
+    /// The value for `node`. Inserts the default value if there is none.
     pub(super) fn of(&mut self, node: NodeId) -> &mut T
     where
         T: Default,
@@ -27,25 +26,24 @@ impl<T> ByNode<T> {
         self.slot(node).get_or_insert_default()
     }
 
-    /// Notes a value and gives the one before.
+    /// Sets the value for `node` and returns the previous value.
     pub(super) fn insert(&mut self, node: NodeId, value: T) -> Option<T> {
         self.slot(node).replace(value)
     }
 
-    /// Removes the notes about this node and returns them.
+    /// Removes and returns the value for `node`.
     pub(super) fn remove(&mut self, node: &NodeId) -> Option<T> {
         self.0.get_mut(place(*node))?.take()
     }
 
-    /// Puts the notes about a node aside, and takes back those that were put aside before: the next events belong to the other one of two
-    /// processes of this node.
+    /// When two processes run as `node`, swaps their values, so that later calls refer to the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         let (one, other) = (place(node), place(aside(node)));
         self.slot(aside(node));
         self.0.swap(one, other);
     }
 
-    /// All values.
+    /// The values of all nodes.
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
         self.0.iter().flatten()
     }
@@ -60,7 +58,7 @@ impl<T> ByNode<T> {
     }
 }
 
-/// Under which name the other one of two processes of this node is noted.
+/// The id under which the value of the other process is stored, when two processes run as `node`.
 pub(super) fn aside(node: NodeId) -> NodeId {
     NodeId::new(node.get() + ASIDE)
 }
@@ -69,7 +67,7 @@ fn place(node: NodeId) -> usize {
     usize::try_from(node.get()).unwrap_or(usize::MAX)
 }
 
-/// No run has that many nodes, and no node such an id.
+/// The offset added to a node's id to store the value of its other process. It is higher than any real node id.
 const ASIDE: u64 = 1 << 10;
-/// No run has that many nodes.
+/// An upper bound on the node ids in the map. No run reaches it.
 const NODES_MAX: usize = 1 << 16;

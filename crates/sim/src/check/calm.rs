@@ -1,14 +1,14 @@
-//! Runs in which nothing goes wrong but that followers are away for a while, and that operators move the leadership. The leader is healthy and
-//! hears a quorum all the time, so it stays until it is asked to hand over, and clients can write all the time.
+//! The check for calm runs, in which followers go down for a while and operators transfer the leadership, but nothing else fails. The
+//! leader always has a quorum, so it must stay until a transfer, and clients must be able to write all the time.
 
 use quorate_core::types::Index;
 
 use super::violation::Violation;
 
-/// The observations of a calm run.
+/// The check that follower outages cause no leader change and no pause in commits.
 #[derive(Debug, Default)]
 pub(crate) struct Calm {
-    /// How many leaders there may have been by now.
+    /// The maximum number of leaders so far: the first elections, plus one for each requested transfer.
     leaders_max: u64,
     /// When the leader was asked last to hand over.
     asked_us: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Calm {
 }
 
 impl Calm {
-    /// A follower goes away. All transfers are over, so the leader stays from now on.
+    /// Records that a follower goes down. No transfer is in progress, so the leader must not change.
     pub(crate) fn on_absence(&mut self, leaders: u64) {
         self.leaders_max = leaders;
     }
@@ -29,7 +29,7 @@ impl Calm {
         (self.asked_us, self.leaders_max) = (now_us, leaders + 1);
     }
 
-    /// Whether a leader may still be handing over: none has followed, and the leader has not certainly given up.
+    /// Whether a leadership transfer may still be in progress: no new leader is elected, and the transfer may not have timed out.
     pub(crate) fn hands_over(&self, now_us: u64, leaders: u64, timeout_us: u64) -> bool {
         leaders < self.leaders_max && now_us < self.asked_us + 4 * timeout_us
     }
@@ -52,7 +52,7 @@ impl Calm {
         if committed > self.committed || now_us < WARM_US || pause_us_max == u64::MAX {
             (self.committed, self.moved_us) = (committed, now_us);
         }
-        // With fewer leaders than are explained, a transfer is under way.
+        // Having no leader is allowed only during a transfer, which means `leaders < leaders_max`.
         let lost = leaders == self.leaders_max && !leads;
         if now_us >= WARM_US && (lost || leaders > self.leaders_max) {
             let what = format!(

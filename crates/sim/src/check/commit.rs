@@ -1,5 +1,5 @@
-//! Leader completeness, leader append-only, and what "committed" promises (thesis 3.6, figure 3.2): a committed entry is
-//! durable on a quorum, stands in the log of every later leader, and is never cut from a log.
+//! Leader completeness, leader append-only, and what "committed" promises (thesis 3.6, figure 3.2): a committed entry is durable on a
+//! quorum, is in the log of every later leader, and is never truncated from a log.
 
 use quorate_core::entry::{Entry, Membership};
 use quorate_core::ready::Write;
@@ -16,12 +16,12 @@ pub struct Commits {
     /// The committed entries from index 1 on, each with the term of the node that committed it first.
     committed: Vec<(EntryId, Term)>,
     seen: ByNode<Seen>,
-    /// Installs that found no room: they come again.
+    /// For each node, the last entry of a snapshot whose install failed on a full disk. The node will retry the install.
     refused: ByNode<EntryId>,
 }
 
 impl Commits {
-    /// The events that follow are those of the other process of this node.
+    /// When two processes run as `node`, switches this check to the records of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.seen.exchange(node);
         self.refused.exchange(node);
@@ -37,7 +37,7 @@ impl Commits {
         self.committed.get(position(index)).map(|(id, _)| *id)
     }
 
-    /// All entries up to `last`, of which a node says that a snapshot covers them.
+    /// The ids of all committed entries up to `last`, the end of a node's snapshot. Fails if `last` is not committed.
     pub(super) fn prefix(&self, node: NodeId, last: EntryId) -> Result<Vec<EntryId>, Violation> {
         if last == EntryId::ZERO {
             return Ok(Vec::new());
@@ -50,13 +50,13 @@ impl Commits {
         Ok(self.committed[..=position(last.index)].iter().map(|(id, _)| *id).collect())
     }
 
-    /// A node starts anew: its commit index may be behind what it was.
+    /// Resets the record of a restarted node, because its commit index may be lower than before.
     pub(super) fn on_start(&mut self, node: NodeId) {
         self.seen.remove(&node);
         self.refused.remove(&node);
     }
 
-    /// A write that cuts a log must not cut committed entries, and a leader never cuts.
+    /// Checks that a write truncates no committed entry, and that a leader never truncates its log.
     pub(super) fn on_write(
         &self,
         seen: Seen,
@@ -70,7 +70,7 @@ impl Commits {
         let Some(first) = write.entries.first().map(|entry| entry.id.index) else {
             return Ok(());
         };
-        // What found no room is handed out again, by now perhaps with more behind it: nothing is cut.
+        // A write that failed on a full disk is repeated, perhaps with more entries at its end. That is not a truncation.
         let stands = |entry: &Entry| log.get(position(entry.id.index)).is_none_or(|id| *id == entry.id);
         let reaches_on = write.entries.last().is_some_and(|last| last.id.index >= last_index(log));
         if first > last_index(log) || reaches_on && write.entries.iter().all(stands) {
@@ -84,8 +84,8 @@ impl Commits {
                 format!("{node} leads {} and cut its log from {first}", seen.term),
             ));
         }
-        // An entry that was committed in the term of the leader who orders the cut, or before, stands in that leader's log: a node that has it keeps
-        // it. A turn may take in what leaders of several terms have sent; then the first entry tells the least term that it can have been.
+        // A leader has every entry committed in its term or earlier, so it never makes a follower truncate such an entry. If the
+        // node's term changed in this turn, the first new entry gives a lower bound for that leader's term.
         let before = self.seen.get(&node).map_or(Term(0), |before| before.term);
         let ordered = if before == seen.term { seen.term } else { before.max(write.entries[0].id.term) };
         let lost = log[position(first)..].iter().find(|id| {
@@ -102,13 +102,13 @@ impl Commits {
         }
     }
 
-    /// A node's disk had no room for an install up to this entry: it is asked for again, although the node has counted it as committed.
+    /// Records that the install of a snapshot up to `last` failed on a full disk. A retry is allowed, although the node has committed `last`.
     pub(super) fn on_install_refused(&mut self, node: NodeId, last: EntryId) {
         self.refused.insert(node, last);
     }
 
-    /// A log begins anew behind a snapshot: a newer snapshot than the node knew. No committed entry behind it may be lost.
-    /// A snapshot that repairs a lost state may be older.
+    /// Checks a snapshot install. The snapshot must end after the node's commit index, unless it repairs lost data. No committed entry
+    /// after the snapshot may be lost.
     fn on_install(
         &self,
         seen: Seen,
@@ -128,7 +128,7 @@ impl Commits {
             ));
         }
         if log.get(position(last.index)) == Some(&last) {
-            // What stands behind it stays.
+            // The log holds the snapshot's last entry, so the later entries stay.
             return Ok(());
         }
         let behind = log.get(position(last.index) + 1..).unwrap_or(&[]);
@@ -187,8 +187,8 @@ impl Commits {
         check_quorum(seen, newest, logs, members)
     }
 
-    /// Leader completeness: all that was committed in earlier terms stands in the new leader's log. By log matching the
-    /// last such entry stands for all.
+    /// Leader completeness: the new leader's log holds all entries committed in earlier terms. By log matching it is enough to check
+    /// the last of them.
     pub(super) fn on_new_leader(&self, seen: Seen, log: &[EntryId]) -> Result<(), Violation> {
         let earlier = self.committed.iter().rev().find(|(_, term)| *term < seen.term);
         match earlier {
@@ -201,7 +201,7 @@ impl Commits {
     }
 }
 
-/// A new commit: its last entry, and with it all before, is durable on a quorum of the members in force.
+/// Checks that a newly committed entry, and so every earlier entry, is durable on a quorum of the current membership.
 fn check_quorum(seen: Seen, id: EntryId, logs: &Logs, members: &Members) -> Result<(), Violation> {
     let holds = |node: NodeId| logs.held(node, id);
     let in_force = || members.in_force(seen.node);

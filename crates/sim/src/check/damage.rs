@@ -1,5 +1,5 @@
-//! The losses of a disk, seen from outside ("Protocol-Aware Recovery", FAST 2018): a damaged entry counts by its id and by nothing else until
-//! its bytes are durable again. A node with lost entries sends none of them to others, and acknowledges no entry behind them.
+//! Tracks the data that a disk has lost ("Protocol-Aware Recovery", FAST 2018). Until a damaged entry is repaired, only its id may be
+//! used. The node must not send a damaged entry, or acknowledge any entry after it.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use quorate_core::types::{EntryId, Index};
 
 use super::violation::Violation;
 
-/// What one node has lost.
+/// The entries and the snapshot that one node has lost through disk damage.
 #[derive(Clone, Debug)]
 pub(super) struct Damage {
     /// The lost entries by index.
     lost: BTreeMap<Index, EntryId>,
-    /// The entry behind which the log begins, if the state up to it is lost.
+    /// If the snapshot is lost: the last compacted entry, after which the log begins.
     state_behind: Option<EntryId>,
 }
 
 impl Damage {
-    /// What a start has found, if anything.
+    /// The damage that a node found at its start; `None` if its data is intact.
     pub(super) fn of(stored: &Stored) -> Option<Damage> {
         let lost = stored.damaged.iter().map(|id| (id.index, *id)).collect();
         let damage = Damage { lost, state_behind: stored.snapshot_lost.map(|_| stored.base) };
@@ -34,13 +34,13 @@ impl Damage {
         self.lost.get(&id.index) == Some(&id)
     }
 
-    /// Whether a snapshot that ends with this entry gives something back.
+    /// Whether a snapshot that ends at `last` replaces the lost snapshot or covers a damaged entry.
     pub(super) fn is_mended_by(&self, last: EntryId) -> bool {
         let gives_state = self.state_behind.is_some_and(|behind| behind.index <= last.index);
         gives_state || self.lost.keys().next().is_some_and(|first| *first <= last.index)
     }
 
-    /// A write is durable.
+    /// Removes the damage that a durable write has repaired, truncated or covered by a snapshot.
     pub(super) fn on_durable(&mut self, install: Option<EntryId>, repaired: &[EntryId], entries: &[EntryId]) {
         if let Some(last) = install {
             self.lost = self.lost.split_off(&last.index.next());
@@ -54,7 +54,7 @@ impl Damage {
         }
     }
 
-    /// A message left the node.
+    /// Checks that a damaged node does not send or acknowledge damaged entries, and does not ask for votes.
     pub(super) fn on_sent(&self, envelope: &Envelope) -> Result<(), Violation> {
         let (rule, is_kept) = match &envelope.message {
             Message::AppendResponse { matched } => {
@@ -68,7 +68,7 @@ impl Damage {
                 let whole = entries.iter().all(|entry| !self.is_lost(entry.id));
                 ("no damaged entry is given to others", whole)
             }
-            // A pre-vote promises nothing, so it may leave while the write that cuts away the damage is under way.
+            // A pre-vote promises nothing, so it may be sent before the truncation of the damaged entries is durable.
             Message::VoteRequest { .. } => ("a damaged node does not stand for election", false),
             Message::VoteResponse { .. }
             | Message::PreVoteRequest { .. }

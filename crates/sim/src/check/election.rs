@@ -1,5 +1,5 @@
-//! Election safety: at most one leader in a term, over the whole history of the run (thesis 3.4, figure 3.2), and what it
-//! rests on: at most one vote of a node in a term, also across its crashes.
+//! Election safety: at most one leader in a term, over the whole history of the run (thesis 3.4, figure 3.2), and what it rests on: at
+//! most one vote of a node in a term, even across its crashes.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use super::violation::Violation;
 #[derive(Debug, Default)]
 pub struct Elections {
     leaders: BTreeMap<Term, NodeId>,
-    /// The leader that was seen last: nearly always it is seen again.
+    /// A cache of the last leader and term that were seen. It saves most map look-ups.
     seen_last: Option<(NodeId, Term)>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
 }
 
 impl Elections {
-    /// `node` leads `term`. True when that is news.
+    /// Records that `node` leads `term`. Returns true if this leader was not known before.
     pub(super) fn on_leader(&mut self, node: NodeId, term: Term) -> Result<bool, Violation> {
         if self.seen_last.replace((node, term)) == Some((node, term)) {
             return Ok(false);
@@ -32,7 +32,7 @@ impl Elections {
         }
     }
 
-    /// `node` gave its vote to `candidate`: the vote became durable, or the world was told.
+    /// Records a vote of `node` for `candidate` that became durable or was sent. Fails on a different vote in the same term.
     pub(super) fn on_vote(&mut self, node: NodeId, term: Term, candidate: NodeId) -> Result<(), Violation> {
         match self.votes.insert((node, term), candidate) {
             Some(known) if known != candidate => Err(Violation::safety(
@@ -48,7 +48,7 @@ impl Elections {
         self.leaders.get(&term) == Some(&node)
     }
 
-    /// Whether this voter is known to have voted so.
+    /// Whether `voter` is known to have voted for `candidate` in `term`.
     pub(super) fn voted(&self, voter: NodeId, term: Term, candidate: NodeId) -> bool {
         self.votes.get(&(voter, term)) == Some(&candidate)
     }

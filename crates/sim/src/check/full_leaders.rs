@@ -10,12 +10,12 @@ use super::violation::Violation;
 pub(super) struct FullLeaders(ByNode<(Term, u64)>);
 
 impl FullLeaders {
-    /// The events that follow are those of the other process of this node.
+    /// When two processes run as `node`, switches this check to the records of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.0.exchange(node);
     }
 
-    /// A node ends a turn in which so many ticks passed for it, and leads this term although its disk is full, or does not (`None`).
+    /// Adds the `ticks` of a turn to the time for which `node` has led with a full disk. `led` is its term if it leads with a full disk now.
     pub(super) fn on_turn(
         &mut self,
         node: NodeId,

@@ -1,5 +1,5 @@
-//! What must hold of a user's own machine: it is a function of the log. Every node is held against every other one at equal indices,
-//! the answers that clients got against the nodes, and all of them against machines that run the whole log once more, alone.
+//! Checks that a user's state machine is deterministic. Nodes are compared with each other at equal indices, with the replies that
+//! clients received, and with fresh state machines that replay the whole log.
 
 use std::collections::BTreeMap;
 
@@ -10,31 +10,31 @@ use super::violation::Violation;
 use crate::guest::{Guest, Invitation, STATE_SHOWN_BYTES_MAX, Told};
 use crate::rng::Rng;
 
-/// What the guests of a run said.
+/// The recorded replies and states of the user's state machine in one run.
 #[derive(Debug)]
 pub(crate) struct Guests {
     invitation: Invitation,
-    /// What the first node said that applied this index.
+    /// For each index: the first node that applied it, with that node's reply and state.
     first: BTreeMap<Index, (NodeId, Told)>,
-    /// After which commands a machine is restored from its snapshot.
+    /// The random generator that decides after which commands the final check restores a state machine from its snapshot.
     restores: Rng,
 }
 
 impl Guests {
-    /// No node has shown a state or a reply yet.
+    /// A check with no recorded replies or states.
     pub(crate) fn new(invitation: Invitation, seed: u64) -> Guests {
         Guests { invitation, first: BTreeMap::new(), restores: Rng::stream(seed, "restored guests") }
     }
 
-    /// How to make one more guest.
+    /// The functions that create an instance of the user's state machine.
     pub(crate) fn invitation(&self) -> &Invitation {
         &self.invitation
     }
 
-    /// A node applied a command.
+    /// Compares a node's result for a command with the result of the first node that applied the command.
     ///
     /// # Errors
-    /// When another node said something else, or has another state.
+    /// When the reply or the state differs from that of another node, or the state machine broke a rule such as its invariant.
     pub(crate) fn on_told(&mut self, node: NodeId, told: &Told) -> Result<(), Violation> {
         let index = told.context.entry.index;
         match self.first.get(&index) {
@@ -54,10 +54,10 @@ impl Guests {
         }
     }
 
-    /// A client was told this reply to the command at `index`.
+    /// Checks the reply that a client received for the command at `index`.
     ///
     /// # Errors
-    /// When no node gave that reply.
+    /// When the client's reply differs from the reply that the nodes computed.
     pub(crate) fn on_acknowledged(&self, client: &str, index: Index, reply: &Bytes) -> Result<(), Violation> {
         let (node, told) = self.first.get(&index).expect("what is acknowledged was applied by some node");
         if told.reply == *reply {
@@ -71,7 +71,7 @@ impl Guests {
     /// Runs the whole log once more on a new state machine, and on another one, restored from its snapshot again and again.
     ///
     /// # Errors
-    /// When either says something else than the nodes, or has another state.
+    /// When a replayed state machine has a different reply or state than the nodes.
     pub(crate) fn check_final(&mut self) -> Result<(), Violation> {
         let mut restores = self.restores.clone();
         let mut alone = Guest::new(self.invitation.clone(), "a run of the log alone".into());
@@ -111,7 +111,7 @@ impl Guests {
         format!("{} {command} -> {reply}", told.context.entry)
     }
 
-    /// The first rule is that of replies, the second that of states.
+    /// Compares two results of one command. Reports `rules[0]` if the replies differ, and `rules[1]` if the states differ.
     fn compare(
         &self,
         rules: [&'static str; 2],
@@ -155,7 +155,7 @@ impl Guests {
     }
 }
 
-/// The beginning of a state: as text if it is text.
+/// Formats the first bytes of a state for a message. Binary data is escaped.
 fn state(bytes: &Bytes) -> String {
     let shown = match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),

@@ -1,5 +1,5 @@
-//! A declared machine with everything that definitions can say, beside a plain model of it. Clients create, move, take, delete and migrate a few jobs. The model
-//! sees the same commands in the order of the log, and must come to the same answers and the same jobs.
+//! A declared machine `jobs` that uses the features of definitions, and a simple reference model of it. Clients create, move, take,
+//! delete and migrate a few jobs. The model gets the same commands in log order, and must produce the same answers and jobs.
 
 use quorate_core::types::Index;
 use quorate_machine::{
@@ -10,7 +10,7 @@ use quorate_machine::{
 use super::violation::Violation;
 use crate::rng::Rng;
 
-/// One job.
+/// One instance of the declared machine `jobs`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Job {
     id: String,
@@ -23,7 +23,7 @@ pub(crate) struct Job {
     since_ms: u64,
 }
 
-/// What a node has applied: a command with its reply, or a wake entry.
+/// The record of an applied job command or timer entry, with the reply and the jobs afterwards.
 #[derive(Clone, Debug)]
 pub struct Observed {
     pub(crate) index: Index,
@@ -32,11 +32,11 @@ pub struct Observed {
     jobs: Vec<Job>,
     /// The events of this entry in the feed. `None`: the node has no feed yet.
     events: Option<Vec<Told>>,
-    /// From time to time, the whole feed of the node, and where it starts.
+    /// The start position and all job events of the node's event feed. Recorded only at every `FEED_INTERVAL`-th index.
     feed: Option<(Place, Vec<Told>)>,
 }
 
-/// An event of the feed in a few words.
+/// An event of the feed: its position and a short description.
 type Told = (Place, String);
 
 impl Observed {
@@ -79,17 +79,17 @@ impl Observed {
     }
 }
 
-/// The plain model.
+/// A simple reference model of the declared machine `jobs`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Jobs {
     through: Index,
     /// The newest version of the machine; 0: none.
     newest: u64,
-    /// In the order of their ids.
+    /// All jobs, sorted by id.
     jobs: Vec<Job>,
-    /// What the present entry changes: one line for each step of a job.
+    /// The changes that the model expects from the current entry: one line for each change of a job.
     told: Vec<String>,
-    /// All events.
+    /// All job events so far, in the order of the event feed.
     feed: Vec<Told>,
 }
 
@@ -99,10 +99,10 @@ impl Jobs {
         self.newest
     }
 
-    /// A node has applied this. The first node that does so is held against the model; the others are held against the first.
+    /// Checks an entry that a node has applied. The first node to apply it is compared with the model; later nodes are compared with the first.
     ///
     /// # Errors
-    /// When the model comes to another answer or to other jobs.
+    /// When the answer, the jobs or the events differ from those of the model.
     pub(crate) fn on_applied(&mut self, observed: &Observed) -> Result<(), Violation> {
         if observed.index <= self.through {
             return self.check_feed(observed);
@@ -145,7 +145,7 @@ impl Jobs {
         self.check_feed(observed)
     }
 
-    /// A reader may go on with any node. So each node has the same events, from its first one up to the last entry that it has applied.
+    /// Checks that a node's event feed matches the recorded events up to its last applied entry. A reader must be able to continue on any node.
     fn check_feed(&self, observed: &Observed) -> Result<(), Violation> {
         let Some((start, found)) = &observed.feed else { return Ok(()) };
         let is_there = |(place, _): &&Told| place > start && place.index <= observed.index.0;
@@ -266,7 +266,7 @@ impl Jobs {
         let ids: Vec<_> = self.jobs.iter().map(|job| (job.version, job.id.clone())).collect();
         for (_, id) in ids.into_iter().filter(|(version, _)| *version < newest) {
             self.time_out(&id, now_ms);
-            // It may have been deleted.
+            // The timeout may have deleted the job.
             let Ok(place) = self.place(&id) else { continue };
             let job = &mut self.jobs[place];
             if job.state == first(1) {
@@ -311,7 +311,7 @@ impl Jobs {
             job.tries = 0;
         }
         if event == "touch" {
-            // Neither the time limit nor the time in the state begins again.
+            // `touch` restarts neither the job's timeout nor its time in the state.
             job.revision += 1;
         } else {
             job.enter(to, now_ms);
@@ -381,9 +381,9 @@ fn event_text(event: &FeedEvent) -> Told {
     (event.place(), format!("{} {state} r{}", event.id, record.revision))
 }
 
-/// Each so many entries the whole feed of a node is compared.
+/// The whole event feed of a node is compared at each index that is a multiple of this number.
 const FEED_INTERVAL: u64 = 50;
-/// The event of a new version.
+/// The text of the feed event for a newly defined version of the machine.
 const DEFINED: &str = " defined r0";
 
 /// The initial state of a version.
@@ -453,7 +453,7 @@ pub(crate) fn next_command(rng: &mut Rng, newest: u64) -> Command {
     }
 }
 
-/// A creation or a proposal.
+/// A random command that creates a job or proposes a transition of a job.
 fn next_step(rng: &mut Rng) -> Command {
     let (machine, id) = (MACHINE.to_owned(), next_id(rng));
     if rng.chance(350) {
@@ -517,5 +517,5 @@ fn define(version: u64) -> Command {
 
 /// The name of the machine.
 const MACHINE: &str = "jobs";
-/// The ids of all jobs: few, so that the commands meet.
+/// The ids of all jobs. There are few, so that commands often hit the same job.
 const IDS: [&str; 6] = ["1", "2", "3", "4", "5", "6"];

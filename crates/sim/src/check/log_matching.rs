@@ -1,8 +1,8 @@
 //! Log matching (thesis 3.5, figure 3.2): one term and index name one entry with one predecessor, in every log for ever. By
 //! induction, two logs that share an entry share all before it; checking the predecessor is enough.
 //!
-//! Beside it stand shadows of each node's log as the outside sees it: the requested writes, and the durable ones. No
-//! message may promise more than the durable shadow, and no restart may bring back less.
+//! This file also keeps a shadow copy of each node's log: the requested writes and the durable writes. No message may acknowledge more
+//! than is durable, and no restart may recover less.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,7 +31,7 @@ pub struct Logs {
     before_copy: ByNode<Lost>,
 }
 
-/// What an older copy of a disk may lack.
+/// The log and hard state that were durable on a node before an older copy replaced its disk.
 #[derive(Debug)]
 struct Lost {
     log: Vec<EntryId>,
@@ -41,9 +41,9 @@ struct Lost {
 /// Every entry that was ever written: its predecessor and its fingerprint.
 #[derive(Debug, Default)]
 struct Known {
-    /// At each index from 1 on the entry of the highest term, which nearly all questions are about. Id zero: none yet.
+    /// For each index from 1: the entry with the highest term, which nearly all look-ups want. `EntryId::ZERO`: no entry yet.
     newest: Vec<(EntryId, (EntryId, u64))>,
-    /// The entries of lower terms.
+    /// The entries at whose index an entry of a higher term was written.
     older: BTreeMap<EntryId, (EntryId, u64)>,
 }
 
@@ -77,27 +77,27 @@ impl Known {
 struct Shadow {
     /// The log with all writes that were asked for.
     written: Vec<EntryId>,
-    /// The log as a crash would leave it at least.
+    /// The synced entries, which must survive a crash.
     durable: Vec<EntryId>,
-    /// Term and vote as a crash would leave them at least.
+    /// The synced term and vote, which must survive a crash.
     hard_state: HardState,
-    /// The mark that the node is behind has been durable since the node set it last.
+    /// Whether the flag `behind` in the hard state has become durable since the node last set it.
     noted_behind: bool,
     /// Writes that were asked for and are not durable yet, oldest first.
     pending: VecDeque<SeenWrite>,
-    /// From here on the disk had no room for the requested write, until it is requested again.
+    /// The lowest index of an entry whose write failed on a full disk.
     refused: Option<Index>,
     /// The losses of the disk that are not repaired yet.
     damage: Option<Damage>,
 }
 
 impl Shadow {
-    /// Term and vote with all writes that were asked for.
+    /// The node's term and vote, including writes that are not durable yet.
     fn asked(&self) -> HardState {
         self.pending.iter().rev().find_map(|write| write.hard_state).unwrap_or(self.hard_state)
     }
 
-    /// Whether a write carries only entries that were asked for before and found no room.
+    /// Whether a write only repeats entries whose earlier write failed on a full disk.
     fn holds_refused(&self, write: &Write) -> bool {
         let stands = |entry: &Entry| self.written.get(position(entry.id.index)) == Some(&entry.id);
         let first = write.entries.first().map(|entry| entry.id.index);
@@ -110,19 +110,19 @@ impl Shadow {
 struct SeenWrite {
     number: WriteNumber,
     hard_state: Option<HardState>,
-    /// The log as it is behind the snapshot that is used from then on, the term in which that was taken, and its last entry.
+    /// If the write installs a snapshot: the whole log after the install, the term in which the snapshot was taken, and its last entry.
     install: Option<(Vec<EntryId>, Term, EntryId)>,
     repaired: Vec<EntryId>,
     entries: Vec<EntryId>,
 }
 
 impl Logs {
-    /// The log of a node with all that it asked to be written.
+    /// The log of a node, including writes that are not durable yet.
     pub(super) fn written(&self, node: NodeId) -> &[EntryId] {
         self.shadows.get(&node).map_or(&[], |shadow| &shadow.written)
     }
 
-    /// The log of a node as a crash would leave it at least.
+    /// The synced entries of a node, which must survive a crash.
     pub(super) fn durable(&self, node: NodeId) -> &[EntryId] {
         self.shadows.get(&node).map_or(&[], |shadow| &shadow.durable)
     }
@@ -132,14 +132,14 @@ impl Logs {
         self.shadows.get(&node).and_then(|shadow| shadow.damage.as_ref())
     }
 
-    /// A node lost its log: nothing of it is expected back.
+    /// Records that a node's disk was wiped, so its next start need not recover any entry.
     pub(super) fn on_wipe(&mut self, node: NodeId) {
         if let Some(shadow) = self.shadows.remove(&node) {
             self.before_wipe.insert(node, shadow.durable);
         }
     }
 
-    /// The events that follow are those of the other process of this node.
+    /// When two processes run as `node`, switches this check to the records of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.shadows.exchange(node);
     }
@@ -151,7 +151,7 @@ impl Logs {
         }
     }
 
-    /// What a disk held is gone. What went before stays noted if it was newer.
+    /// Records the log and the hard state that a node has lost with its disk. Data from an earlier loss is kept if it is newer.
     fn note_lost(&mut self, node: NodeId, Shadow { durable, hard_state, .. }: Shadow) {
         let mut lost = Lost { log: durable, hard_state };
         if let Some(before) = self.before_copy.remove(&node) {
@@ -166,7 +166,7 @@ impl Logs {
         self.before_copy.insert(node, lost);
     }
 
-    /// An older copy of a node's disk takes the place of the newest one: less than was durable is expected back.
+    /// Records that an older copy replaces a node's disk, so its next start may recover less than was durable.
     pub(super) fn on_older_copy(&mut self, node: NodeId) {
         if let Some(shadow) = self.shadows.remove(&node) {
             self.note_lost(node, shadow);
@@ -205,8 +205,8 @@ impl Logs {
             || self.shadows.get(&aside(node)).is_some_and(stands)
     }
 
-    /// A node asks for this to be written. If it ends the mark of a node that is behind, then the node must hold all again that was durable on it, and
-    /// must not be free to vote in a term in which it has voted.
+    /// Checks a write that clears the flag `behind`. The node must again hold all entries that were durable on it, and must not be
+    /// free to vote in a term in which it has voted.
     fn check_caught_up(&self, node: NodeId, write: &Write) -> Result<(), Violation> {
         let (Some(asked), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else { return Ok(()) };
         if asked.behind || !shadow.asked().behind {
@@ -231,13 +231,13 @@ impl Logs {
             || self.is_older_copy(node) && self.promised(node).any(|(log, _)| stands(log))
     }
 
-    /// Whether this is the entry that its id has always named.
+    /// Whether `entry` has the same content as the first entry that was written with its id.
     pub(super) fn is_known(&self, entry: &Entry) -> bool {
         self.known.get(entry.id).is_some_and(|(_, known)| known == fingerprint(entry))
     }
 
-    /// A node asks for a write: each entry must be the same as all earlier entries with its id.
-    /// `install` are all entries that the snapshot covers behind which the log begins anew.
+    /// A node asks for a write: each entry must be the same as all earlier entries with its id. If the write installs a snapshot,
+    /// `install` is the whole log after the install.
     pub(super) fn on_write(
         &mut self,
         node: NodeId,
@@ -279,19 +279,19 @@ impl Logs {
             repaired: write.repaired.iter().map(|entry| entry.id).collect(),
             entries: write.entries.iter().map(|entry| entry.id).collect(),
         };
-        // A repeated write cuts nothing, also behind a snapshot that found no room either.
+        // A write that is repeated after a full disk truncates nothing, even if it also repeats a snapshot install.
         if !shadow.holds_refused(write) {
             overwrite(&mut shadow.written, &seen.entries);
         }
-        // A new loss needs a new mark.
+        // After each new loss of data, the flag `behind` must become durable again.
         let is_lost_anew = write.hard_state.is_some_and(|asked| asked.behind) && !shadow.asked().behind;
         shadow.noted_behind &= !is_lost_anew;
         shadow.pending.push_back(seen);
         Ok(())
     }
 
-    /// The disk of a node had no room for write `from`: neither it nor any later one is carried out. What they carried stands in the
-    /// node's memory and is asked for again. Gives the last entry of an install among them.
+    /// Drops write `from` and all later writes of a node, because its disk is full. The node keeps their data in memory and retries.
+    /// If a dropped write installs a snapshot, returns the snapshot's last entry.
     pub(super) fn on_no_room(&mut self, node: NodeId, from: WriteNumber) -> Option<EntryId> {
         let shadow = self.shadows.of(node);
         let kept = shadow.pending.partition_point(|write| write.number < from);
@@ -301,12 +301,12 @@ impl Logs {
         gone.iter().rev().find_map(|write| write.install.as_ref().map(|(_, _, last)| *last))
     }
 
-    /// Whether a write carries only entries that were asked for before and found no room.
+    /// Whether a write only repeats entries whose earlier write failed on a full disk.
     pub(super) fn is_written_again(&self, node: NodeId, write: &Write) -> bool {
         write.install.is_none() && self.shadows.get(&node).is_some_and(|shadow| shadow.holds_refused(write))
     }
 
-    /// All writes of a node up to `number` are durable: what its hard state is now.
+    /// Records that all writes of a node up to `number` are durable. Returns the node's durable hard state.
     pub(super) fn on_durable(&mut self, node: NodeId, number: WriteNumber) -> Result<HardState, Violation> {
         let shadow = self.shadows.of(node);
         while shadow.pending.front().is_some_and(|write| write.number <= number) {
@@ -334,7 +334,7 @@ impl Logs {
         Ok(shadow.hard_state)
     }
 
-    /// A message left: what it promises must be durable at its sender.
+    /// Checks that the term, vote or entries that a sent message confirms are durable on the sender.
     pub(super) fn on_sent(&self, envelope: &Envelope) -> Result<(), Violation> {
         let Some(shadow) = self.shadows.get(&envelope.from) else {
             return Ok(());
@@ -355,7 +355,7 @@ impl Logs {
                 hard_state.term > envelope.term
                     || hard_state.term == envelope.term && hard_state.vote == Some(envelope.to)
             }
-            // A later term may have cut the log in the same sync: then the promise was kept, and is void.
+            // A leader of a later term may have truncated the log in the same sync. Then the acknowledgement no longer matters.
             Message::AppendResponse { matched } => {
                 hard_state.term > envelope.term
                     || hard_state.term == envelope.term && last_index(&shadow.durable) >= matched
@@ -389,7 +389,7 @@ impl Logs {
         ))
     }
 
-    /// A node came back: it must hold all durable entries, and none that it never wrote. Writes that were requested and not
+    /// Checks a restarted node: it must hold all durable entries, and none that it never wrote. Writes that were requested and not
     /// synced may be there in part, but only in the order of the requests.
     pub(super) fn on_start(
         &mut self,
@@ -434,14 +434,14 @@ impl Logs {
     }
 }
 
-/// Whether a crash may leave this: the durable state, some of the pending writes, and a part of the next one.
+/// Whether a crash can leave the recovered log and hard state: the durable state, the first few pending writes, and a part of the next write.
 fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) -> bool {
     if shadow.hard_state == hard_state && shadow.durable == recovered {
         return true;
     }
     let mut log = shadow.durable.clone();
     let mut hard = shadow.hard_state;
-    // An install is decided when the snapshot has its name: a start finishes it with the term and vote that the log then returns.
+    // An install takes effect once the snapshot file has its final name. A restart completes it, with the term and vote found in the log.
     let mut hards = vec![hard];
     for write in &shadow.pending {
         if let Some((covered, term, _)) = &write.install {
@@ -469,7 +469,7 @@ fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) 
     false
 }
 
-/// The rule of log matching for one entry.
+/// Records an entry, and checks that earlier entries with its id had the same content and predecessor (log matching).
 fn know(known: &mut Known, node: NodeId, prev: EntryId, entry: &Entry) -> Result<(), Violation> {
     let now = (prev, fingerprint(entry));
     match known.get(entry.id) {
@@ -490,7 +490,7 @@ fn before(log: &[EntryId], index: Index) -> EntryId {
     if index.0 <= 1 { EntryId::ZERO } else { log[position(index.prev())] }
 }
 
-/// Appends; what stood at the first new index and after it goes.
+/// Truncates `log` at the index of the first new entry, and appends `entries`.
 fn overwrite(log: &mut Vec<EntryId>, entries: &[EntryId]) {
     if let Some(first) = entries.first() {
         log.truncate(position(first.index));

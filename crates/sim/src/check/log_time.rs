@@ -1,5 +1,5 @@
-//! The time that entries carry: never further ahead than a quorum's clocks have ever shown, and the bound. So as long as a majority
-//! of the clocks is right, no other one moves the time of the log.
+//! Checks that the timestamp of an entry is ahead of a quorum's clocks by at most the allowed skew. So a minority of wrong clocks
+//! cannot move the time of the log.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,19 @@ use quorate_core::types::{EntryId, NodeId};
 
 use super::violation::{Seen, Violation};
 
-/// What the clocks have shown.
+/// The check of entry timestamps against the nodes' wall clocks.
 #[derive(Debug)]
 pub struct LogTime {
-    /// The latest time that each node's wall clock has shown to it.
+    /// The highest time that each node has read from its wall clock.
     shown: BTreeMap<NodeId, u64>,
     /// The latest time of any entry.
     newest_ms: u64,
     /// The time of each entry.
     times: BTreeMap<EntryId, u64>,
-    /// A log that is ahead of the clocks goes on at half the speed of its uptime. So the time of its entries less half of their uptime stays the same.
-    /// This is the highest such value of any entry.
+    /// The highest value of `timestamp_ms - uptime_ms / 2` in any entry. While the log's time is ahead of the clocks, it advances at
+    /// half the speed of the uptime, so this value must not grow.
     start_ms: u64,
-    /// How far an entry may be ahead.
+    /// How far an entry's timestamp may be ahead of a quorum's clocks, in milliseconds.
     bound_ms: u64,
 }
 
@@ -33,13 +33,13 @@ impl Default for LogTime {
 }
 
 impl LogTime {
-    /// A node looks at its wall clock.
+    /// Records the time that a node reads from its wall clock.
     pub(super) fn on_wall(&mut self, node: NodeId, wall_ms: u64) {
         let shown = self.shown.entry(node).or_default();
         *shown = wall_ms.max(*shown);
     }
 
-    /// A leader asks for a write with entries of its own, under these memberships in the course of the turn.
+    /// Checks the timestamps of the entries that a leader has created. `in_force` are the memberships that were active during the turn.
     pub(super) fn on_write<'a>(
         &mut self,
         seen: Seen,
@@ -66,7 +66,7 @@ impl LogTime {
         Ok(())
     }
 
-    /// A node serves a read that must see the entries up to `last`.
+    /// Checks that the time of a read is not before the timestamp of `last`, the last entry that the read must see.
     pub(super) fn on_read(&self, node: NodeId, last: EntryId, time_ms: u64) -> Result<(), Violation> {
         match self.times.get(&last) {
             Some(entry_ms) if time_ms < *entry_ms => {
@@ -85,14 +85,14 @@ impl LogTime {
         self.newest_ms
     }
 
-    /// The latest time that a majority of the voters, and of the outgoing ones if there are any, have been shown.
+    /// The latest time that the wall clocks of a quorum have reached. In a joint membership both sets of voters count.
     fn reached_by_quorum(&self, membership: &Membership) -> u64 {
         let sets = [&membership.voters, &membership.voters_outgoing];
         let reached = sets.into_iter().filter(|voters| !voters.is_empty()).map(|voters| {
             let mut shown: Vec<u64> =
                 voters.iter().map(|voter| self.shown.get(voter).copied().unwrap_or(0)).collect();
             shown.sort_unstable();
-            // So many from the top are more than half.
+            // The clocks from this position upwards are a majority.
             shown[(voters.len() - 1) / 2]
         });
         reached.min().unwrap_or(0)

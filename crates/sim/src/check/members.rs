@@ -1,6 +1,6 @@
-//! The deciding members (thesis chapter 4): the newest membership in a node's log is in force there, also after a restart; one change at a
-//! time, and none before an entry of the own term is committed; voters change through a joint membership only; and no decision
-//! counts a learner or a node that was removed. What a quorum is, is counted here anew and not asked of the code under test.
+//! Checks membership changes (thesis chapter 4). A node uses the newest membership in its log, even after a restart. A leader makes
+//! one change at a time, and only after it has committed an entry of its term. Voters change only through a joint membership. Learners
+//! and removed nodes never count. Quorums are computed here, independently of the code under test.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,32 +20,32 @@ pub struct Members {
     logs: ByNode<Vec<(EntryId, Arc<Membership>)>>,
     /// Every membership entry that was ever written.
     known: BTreeMap<EntryId, Arc<Membership>>,
-    /// Whether the node whose turn it is wrote entries in it.
+    /// Whether the node wrote entries in the turn that is being checked.
     wrote: bool,
-    /// The memberships in force during the turn, if there were several. Otherwise the newest one of its log counts.
+    /// The memberships that were active during the current turn. Valid only if `wrote` is set; otherwise the newest membership in the log counts.
     in_turn: Vec<Arc<Membership>>,
 }
 
 impl Members {
-    /// The events that follow are those of the other process of this node.
+    /// When two processes run as `node`, switches this check to the records of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
     }
 
-    /// A node starts with this log, behind the entries that are compacted.
+    /// Rebuilds the memberships of a starting node from its compacted entries and its log.
     pub(super) fn on_start(&mut self, node: NodeId, compacted: &[EntryId], log: &[Entry]) {
         self.known.extend(memberships(log));
         self.on_install(node, compacted);
         self.logs.of(node).extend(memberships(log));
     }
 
-    /// A log begins anew behind a snapshot that covers these entries.
+    /// Resets a node's memberships to those among the entries `covered`, after a snapshot install.
     pub(super) fn on_install(&mut self, node: NodeId, covered: &[EntryId]) {
         let known = |id: &EntryId| self.known.get(id).map(|membership| (*id, Arc::clone(membership)));
         self.logs.insert(node, covered.iter().filter_map(known).collect());
     }
 
-    /// The members by the newest membership that is committed, as `is_committed` tells.
+    /// The members in the newest membership entry for which `is_committed` is true.
     pub(super) fn committed(&self, is_committed: impl Fn(EntryId) -> bool) -> BTreeSet<NodeId> {
         let newest = |log: &Vec<(EntryId, Arc<Membership>)>| {
             log.iter().rev().find(|(id, _)| is_committed(*id)).cloned()
@@ -54,7 +54,7 @@ impl Members {
         newest.map(|(_, membership)| membership.members()).unwrap_or_default()
     }
 
-    /// A node asks for a write, and has committed up to `seen.commit` by the end of the turn; `log` is what it held before.
+    /// Records the membership entries of a write, and checks those that the node created as leader. `log` is the node's log before the write.
     pub(super) fn on_write(
         &mut self,
         seen: Seen,
@@ -83,7 +83,7 @@ impl Members {
         Ok(())
     }
 
-    /// The memberships that were in force at this node, whose turn it is, in the course of the turn.
+    /// The memberships that were active on `node` during its current turn.
     pub(super) fn in_force(&self, node: NodeId) -> impl Iterator<Item = &Membership> {
         let newest = || self.logs.get(&node).and_then(|log| log.last()).map(|(_, newest)| newest);
         let (in_turn, newest) =
@@ -91,7 +91,7 @@ impl Members {
         in_turn.iter().chain(newest).map(AsRef::as_ref)
     }
 
-    /// The rule that a new leader, whose turn it is, was elected by a quorum of a membership that was in force at it.
+    /// Checks that a new leader has the votes of a quorum, in a membership that was active on it during the turn.
     pub(super) fn check_election(
         &self,
         node: NodeId,
@@ -116,7 +116,7 @@ fn memberships(log: &[Entry]) -> impl Iterator<Item = (EntryId, Arc<Membership>)
     })
 }
 
-/// What a leader may put behind the newest membership of its log.
+/// Checks that a leader may append the membership `after`, given `before`, the newest membership in its log.
 fn check_change(
     seen: Seen,
     id: EntryId,

@@ -1,5 +1,5 @@
-//! What must hold, checked while it happens: the five safety properties of Raft (thesis figure 3.2) and the promises that
-//! durability, exactly-once and linearizable reads add to them.
+//! The rules that are checked during a run: the five safety properties of Raft (thesis figure 3.2) and the promises that durability,
+//! exactly-once and linearizable reads add to them.
 //!
 //! The checks watch from outside: writes that the core asks for, syncs that returned, messages that left, entries that were
 //! applied, answers that clients got. They keep a history of the whole run and never ask a node what it believes, so a
@@ -69,19 +69,19 @@ pub struct Checks {
     pub(crate) replay: Replay,
     pub(crate) versions: Versions,
     pub(crate) jobs: Jobs,
-    /// The votes that were decided by a node that had forgotten nothing against them: node, term and candidate.
+    /// Votes that were safe when the node decided on them, because they conflicted with no lost data: voter, term and candidate.
     fair_votes: BTreeSet<(NodeId, Term, NodeId)>,
-    /// Nodes that lost all that they stored. Their messages reach no other node, so they bind no node.
+    /// The nodes whose disks were wiped. Peers refuse their messages, so their votes are not checked.
     wiped: BTreeSet<NodeId>,
-    /// Acknowledged writes and reads.
+    /// The check that each read sees all writes acknowledged before it began.
     pub linearizable: Witness,
 }
 
 impl Checks {
-    /// A node started with what its disk gave back.
+    /// Checks the data that a starting node has recovered from its disk.
     ///
     /// # Errors
-    /// When something durable was lost, or something came back that was never written.
+    /// When durable data was lost, or the node recovered data that it never wrote.
     pub fn on_start(&mut self, node: NodeId, stored: &Stored, log: &[Entry]) -> Result<(), Violation> {
         let compacted = self.commits.prefix(node, stored.base)?;
         if let Some(covered) = stored.snapshot_lost {
@@ -109,7 +109,7 @@ impl Checks {
         self.logs.on_older_copy(node);
     }
 
-    /// Two processes run under the name of this node, on its disk and on a copy. The events that follow are those of the other one.
+    /// When two processes run as `node`, on its disk and on a copy, switches all checks to the records of the other process.
     pub fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
         self.commits.exchange(node);
@@ -130,14 +130,14 @@ impl Checks {
         self.logs.is_older_copy(node)
     }
 
-    /// Whether a node breaks a promise by this vote, which it gave before an older copy of its disk was put back.
+    /// Whether a vote for `candidate` in `term` is unsafe, because `node` has lost votes or entries by running on an older copy of its disk.
     pub fn has_forgotten(&self, node: NodeId, term: Term, candidate: NodeId) -> bool {
-        // A vote for the leader of the term has no effect. A node that has caught up notes it, so that it gives no other.
+        // A vote for the elected leader of the term is harmless. A node that has caught up records that vote, so that it cannot give another.
         self.logs.has_forgotten(node, term, candidate)
             && (candidate == node || !self.elections.has_won(candidate, term))
     }
 
-    /// Whether a node breaks a promise by the vote that it decides on now.
+    /// Whether the vote that a node decides on now is unsafe because of an older copy of its disk. A safe vote is recorded.
     pub fn breaks_promise(&mut self, node: NodeId, term: Term, candidate: NodeId) -> bool {
         let breaks = self.has_forgotten(node, term, candidate);
         if !breaks {
@@ -146,23 +146,23 @@ impl Checks {
         breaks
     }
 
-    /// A node takes in an answer of a peer.
+    /// Records a follower's response that a leader receives.
     pub fn on_answer(&mut self, node: NodeId, now_us: u64, envelope: &Envelope) {
         let (from, log) = ((envelope.from, envelope.term), self.logs.written(node));
         self.acknowledged.on_answer((node, now_us), from, &envelope.message, log);
     }
 
-    /// A message leaves a node whose log begins behind `base`. Only heartbeats are looked at.
+    /// Checks a heartbeat from a leader whose log is compacted up to `base`. Other messages are ignored.
     ///
     /// # Errors
-    /// When it names less than the follower has acknowledged.
+    /// When the heartbeat names an earlier entry than the follower has acknowledged.
     pub fn on_heartbeat(&mut self, envelope: &Envelope, now_us: u64, base: Index) -> Result<(), Violation> {
         let Message::Heartbeat { round, held, .. } = envelope.message else { return Ok(()) };
         let to = (envelope.to, envelope.term);
         self.acknowledged.on_heartbeat((envelope.from, now_us), to, (round, held), base)
     }
 
-    /// A node takes in a heartbeat: the entry that it has acknowledged to the leader, and does not hold.
+    /// The entry that the heartbeat of `round` names as acknowledged by `node`, if the node no longer holds that entry.
     pub fn lost_by(&self, node: NodeId, leader: NodeId, term: Term, round: u64) -> Option<EntryId> {
         self.acknowledged.named(leader, node, term, round).filter(|named| self.lacks(node, *named))
     }
@@ -172,7 +172,7 @@ impl Checks {
         self.logs.written(node).get(position(id.index)) != Some(&id)
     }
 
-    /// A node looks at its wall clock.
+    /// Records the time that a node reads from its wall clock.
     pub fn on_wall(&mut self, node: NodeId, wall_ms: u64) {
         self.time.on_wall(node, wall_ms);
     }
@@ -187,7 +187,7 @@ impl Checks {
     /// # Errors
     /// When a rule of elections, logs or commits was broken.
     pub fn on_turn(&mut self, seen: Seen, write: Option<&Write>) -> Result<(), Violation> {
-        // What found no room is handed out again, as it is: nothing new is written, and nothing is cut.
+        // A write that is repeated after a full disk adds no new entries and truncates nothing.
         let again = write.is_some_and(|write| self.logs.is_written_again(seen.node, write));
         if let Some(write) = write
             && !again
@@ -225,37 +225,37 @@ impl Checks {
         Ok(())
     }
 
-    /// A node ends a turn in which so many ticks passed for it. A leader whose disk is full gives way within its election timeout.
+    /// Checks that a leader with a full disk steps down in time. `ticks` is the number of ticks that passed in this turn.
     ///
     /// # Errors
-    /// When it has led for far longer.
+    /// When the node has led with a full disk for more than two election timeouts.
     pub fn on_ticks(&mut self, seen: Seen, ticks: u64, timeout_ticks: u64) -> Result<(), Violation> {
         let led = (seen.leads && seen.paused).then_some(seen.term);
         self.full_leaders.on_turn(seen.node, led, ticks, timeout_ticks)
     }
 
-    /// A peer's answer to a heartbeat round of this node is taken in.
+    /// Records a peer's answer to a heartbeat round of `node`.
     pub fn on_round_answered(&mut self, node: NodeId, term: Term, from: NodeId, round: u64, is_behind: bool) {
         self.rounds.on_answer(node, term, from, round, is_behind);
     }
 
-    /// A node, whose turn it is, has served reads by a heartbeat round.
+    /// Checks the reads that a leader has confirmed by a heartbeat round in its current turn.
     ///
     /// # Errors
-    /// When no quorum of the members in force has answered such a round.
+    /// When no quorum of the current membership has answered a new heartbeat round.
     pub fn on_reads_by_round(&mut self, node: NodeId) -> Result<(), Violation> {
         self.rounds.on_served(node, self.members.in_force(node))
     }
 
-    /// A node serves a read that must see all entries up to `index`, at this time by the clock of the log.
+    /// Checks the timestamp `time_ms` of a read that must see all entries up to `index`.
     ///
     /// # Errors
-    /// When the time is before that of the last of these entries.
+    /// When `time_ms` is before the timestamp of the entry at `index`.
     pub fn on_read(&self, node: NodeId, index: Index, time_ms: u64) -> Result<(), Violation> {
         self.commits.entry(index).map_or(Ok(()), |last| self.time.on_read(node, last, time_ms))
     }
 
-    /// The log of a node that goes on behind a snapshot: what that covers, and what stood behind it if the log held its last entry.
+    /// A node's log after it installs a snapshot up to `last`: the covered entries, plus the later entries if the log held `last`.
     fn log_behind(&self, node: NodeId, last: EntryId) -> Result<Vec<EntryId>, Violation> {
         let mut log = self.commits.prefix(node, last)?;
         let written = self.logs.written(node);
@@ -265,7 +265,7 @@ impl Checks {
         Ok(log)
     }
 
-    /// Whether a node's disk has lost something that is not durable again.
+    /// Whether a node's disk has lost data whose repair is not durable yet.
     pub fn is_damaged(&self, node: NodeId) -> bool {
         self.logs.damage(node).is_some()
     }
@@ -278,7 +278,7 @@ impl Checks {
         let hard_state = self.logs.on_durable(node, number)?;
         match hard_state.vote {
             Some(_) if self.wiped.contains(&node) => Ok(()),
-            // A node that was told of its loss does not report the vote that it was about to give. A node that has caught up notes the leader.
+            // Two votes do not count: that of a node which knows that it is behind (never sent), and that of a restored node for the elected leader.
             Some(vote)
                 if hard_state.behind && self.logs.has_forgotten(node, hard_state.term, vote)
                     || self.logs.was_restored(node) && self.elections.has_won(vote, hard_state.term) =>
@@ -290,17 +290,17 @@ impl Checks {
         }
     }
 
-    /// The disk of a node had no room for this write: neither it nor any later one is carried out.
+    /// Records that write `from` and all later writes of a node are dropped, because its disk is full.
     pub fn on_no_room(&mut self, node: NodeId, from: WriteNumber) {
         if let Some(last) = self.logs.on_no_room(node, from) {
             self.commits.on_install_refused(node, last);
         }
     }
 
-    /// A message left its node.
+    /// Checks a message that a node sends.
     ///
     /// # Errors
-    /// When it promises data that is not durable, or gives a second vote in one term.
+    /// When the message promises data that is not durable, or gives a second vote in one term.
     pub fn on_sent(&mut self, envelope: &Envelope) -> Result<(), Violation> {
         self.logs.on_sent(envelope)?;
         if self.wiped.contains(&envelope.from) {
@@ -311,7 +311,7 @@ impl Checks {
         } else {
             matches!(envelope.message, Message::VoteResponse { granted: true, .. }).then_some(envelope.to)
         };
-        // A vote may wait for the disk while the other process of the node goes on.
+        // A vote that was safe when it was decided stays allowed: the node's other process may advance while the vote waits for its sync.
         let is_forgotten = |candidate| {
             !self.fair_votes.contains(&(envelope.from, envelope.term, candidate))
                 && self.has_forgotten(envelope.from, envelope.term, candidate)
@@ -346,7 +346,7 @@ impl Checks {
     /// A node is about to apply these entries.
     ///
     /// # Errors
-    /// When they are not the next committed ones, or not on the node's own disk yet.
+    /// When the entries are not the next committed entries, or are not on the node's own disk yet.
     pub fn on_apply(&mut self, node: NodeId, entries: &[Entry]) -> Result<(), Violation> {
         self.applied.on_apply(node, entries, &self.commits, &self.logs)?;
         self.replay.on_apply(entries);
@@ -356,7 +356,7 @@ impl Checks {
     /// A node took a snapshot of its state.
     ///
     /// # Errors
-    /// When it covers anything but what the node has applied.
+    /// When the snapshot does not end at the node's last applied entry.
     pub fn on_snapshot(&mut self, node: NodeId, meta: &SnapshotMeta) -> Result<(), Violation> {
         self.commits.prefix(node, meta.last)?;
         let applied = self.applied(node);
@@ -370,7 +370,7 @@ impl Checks {
     /// A node's state was replaced by that of a snapshot.
     ///
     /// # Errors
-    /// When that is older than what the node had applied, or not committed, or the node's log does not go on behind it.
+    /// When the snapshot is not newer than the applied state, is not committed, or does not match the node's durable log.
     pub fn on_restore(&mut self, node: NodeId, last: EntryId) -> Result<(), Violation> {
         self.commits.prefix(node, last)?;
         self.applied.on_restore(node, last, &self.logs)
@@ -389,7 +389,7 @@ impl Checks {
         self.commits.committed()
     }
 
-    /// The members by the newest membership that is committed.
+    /// The members in the newest committed membership.
     pub(crate) fn members(&self) -> BTreeSet<NodeId> {
         self.members.committed(|id| self.commits.entry(id.index) == Some(id))
     }

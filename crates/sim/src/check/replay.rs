@@ -1,7 +1,6 @@
-//! A state that went through a snapshot, an install or a restart is the state that applying the whole log gives. All of it is compared: the
-//! state machine, the tables of sessions and keys in their order, the members, the time, the feature level and the hash of what apply did, by the bytes that
-//! a snapshot of it has. The comparison knows nothing of what these bytes mean. It leaves out runs with a machine of a user, which may write equal states in
-//! different bytes; `guests.rs` compares those.
+//! Checks that the state after a snapshot, an install or a restart equals the state from applying the whole log. States are compared by the bytes of
+//! their snapshots. These cover the state machine, the ordered tables of sessions and keys, the members, the time, the feature level and the state
+//! hash. Runs with a user's state machine are skipped, because it may encode equal states differently; `guests.rs` checks those runs.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +20,7 @@ use crate::rng::{HASH_START, hash_content};
 /// The entries of a run, and what the states of the nodes were after some of them.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
-    /// All that was applied, from index 1 on.
+    /// All applied entries, starting at index 1.
     entries: Vec<Entry>,
     seen: BTreeMap<Index, Sighting>,
 }
@@ -30,9 +29,9 @@ pub(crate) struct Replay {
 #[derive(Copy, Clone, Debug)]
 struct Sighting {
     node: NodeId,
-    /// What the node had just done.
+    /// The occasion on which the state was recorded, such as "took a snapshot". Used in failure messages.
     when: &'static str,
-    /// Hashes of what the snapshot says of itself, and of the state in it.
+    /// The hash of the snapshot's metadata, and the hash of its state.
     hashes: [u64; 2],
 }
 
@@ -46,7 +45,7 @@ impl Replay {
         }
     }
 
-    /// Looks at the whole state of a node. `when` says what the node has just done.
+    /// Records the whole state of a node and compares it with other nodes. `when` names the occasion, for failure messages.
     ///
     /// # Errors
     /// When another node had another state after the same entry.
@@ -68,7 +67,7 @@ impl Replay {
     /// Applies the whole log once more, on a state that is never written or restored, and compares it with all states that were seen.
     ///
     /// # Errors
-    /// When one of them differs.
+    /// When a recorded state differs from the replayed state.
     pub(crate) fn check_final(&self, limits: &SessionLimits) -> Result<(), Violation> {
         let host = Host::new(NodeId::new(REPLAYING), None);
         let mut applier = Applier::new(host, Level::MAX, limits.clone());
@@ -103,5 +102,5 @@ fn hashes_of(applier: &Applier<Host>) -> [u64; 2] {
     [hash_content(HASH_START, &covers), hash_content(HASH_START, &state)]
 }
 
-/// A node that no run has.
+/// The node id of the state machine that replays the log. No real node has this id.
 const REPLAYING: u64 = 1000;

@@ -1,6 +1,5 @@
 //! Reads without a lease (thesis 6.4): a leader serves them only after a quorum of the members in force has answered a heartbeat round that no
-//! earlier read has used. In a joint membership both sets of voters must have answered. Looked at from outside, by the answers that
-//! reached the leader.
+//! earlier read has used. In a joint membership both sets of voters must have answered. The check uses only the answers that reached the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +10,19 @@ use super::by_node::ByNode;
 use super::members::is_quorum;
 use super::violation::Violation;
 
-/// The answers to each leader.
+/// The heartbeat responses that each leader has received.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     leaders: ByNode<Answers>,
 }
 
-/// The answers to one leader.
+/// The heartbeat responses that one leader has received in one term.
 #[derive(Debug, Default)]
 struct Answers {
     term: Term,
     /// The newest round that each peer has answered.
     answered: BTreeMap<NodeId, u64>,
-    /// Nodes that have reported that they are behind. The leader may or may not count its answers: that depends on which of them came last.
+    /// Peers that have reported that they are behind. Whether the leader counts their answers depends on the order of arrival.
     doubtful: BTreeSet<NodeId>,
     /// The newest round that a quorum had certainly answered when reads were served last.
     used: u64,
@@ -42,17 +41,17 @@ impl Answers {
 }
 
 impl Rounds {
-    /// The events that follow are those of the other process of this node.
+    /// When two processes run as `node`, switches this check to the records of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.leaders.exchange(node);
     }
 
-    /// A node starts: it leads no term that it led before.
+    /// Forgets the heartbeat responses to a restarted node, because it cannot lead any of its earlier terms again.
     pub(super) fn on_start(&mut self, node: NodeId) {
         self.leaders.remove(&node);
     }
 
-    /// A peer's answer to a heartbeat round is taken in. Round 0 answers nothing.
+    /// Records a peer's answer to a heartbeat round. The number 0 names no round and is ignored.
     pub(super) fn on_answer(
         &mut self,
         leader: NodeId,
@@ -77,7 +76,7 @@ impl Rounds {
         }
     }
 
-    /// A leader served reads by a round. One of these memberships was in force.
+    /// Checks that a leader served reads only after a new heartbeat round was answered by a quorum of one of the memberships `in_force`.
     pub(super) fn on_served<'a>(
         &mut self,
         leader: NodeId,

@@ -17,10 +17,10 @@ impl Versions {
         self.newest
     }
 
-    /// A client was told what became of its command. `floor` was the newest version when it began to ask.
+    /// Checks the reply to a client's command. `floor` is the newest acknowledged version of the machine when the request began.
     ///
     /// # Errors
-    /// When an instance began in an older version.
+    /// When an instance was created in a version below `floor`, or a valid definition was refused.
     pub(crate) fn on_reply(&mut self, floor: u64, reply: &Reply) -> Result<(), Violation> {
         if let Reply::Defined(defined) = reply {
             let outcome = &defined.outcome;
@@ -43,7 +43,7 @@ impl Versions {
     }
 }
 
-/// A command that puts this version in force. Nobody moves the instances of this machine: each ends after six timeouts.
+/// A command that defines `version` of the test machine. Clients send no events to its instances: each ends after six timeouts.
 pub(crate) fn define(version: u64) -> Command {
     let text = format!(
         r#"
@@ -66,5 +66,5 @@ pub(crate) fn define(version: u64) -> Command {
     Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() }
 }
 
-/// The machine that has many versions.
+/// The name of the declared machine of which clients define many versions.
 pub(crate) const VERSIONED: &str = "versioned";

@@ -49,14 +49,14 @@ impl fmt::Display for Violation {
 /// The state of a node after one of its turns.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Seen {
-    /// The node.
+    /// The id of the observed node.
     pub node: NodeId,
-    /// Its term.
+    /// The node's current term.
     pub term: Term,
-    /// Whether it leads that term.
+    /// Whether the node is the leader of its term.
     pub leads: bool,
-    /// Its commit index.
+    /// The node's commit index.
     pub commit: Index,
-    /// Whether its disk is full. Then the node may hold entries, even committed ones, that it has never asked to write.
+    /// Whether the node's disk is full. Then the node may hold entries, even committed ones, that it has never asked to write.
     pub paused: bool,
 }

@@ -1,9 +1,9 @@
-//! What may happen in a cluster, and what it takes from what may still happen.
+//! The actions that the explorer can take in a cluster, and the budget that each action uses.
 
 use crate::explore::state::Budgets;
 use crate::explore::world::Wish;
 
-/// Something that may happen. Nodes are given by their place, which is one less than their id.
+/// One step of the cluster. A node is given by its position, which is its id minus one.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// A message arrives.
@@ -20,13 +20,13 @@ pub enum Action {
     Silence(usize),
     /// A node loses all data that is not durable and starts again.
     Crash(usize),
-    /// The same, when the snapshot that it installs has got its name and nothing else of that write is durable.
+    /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest of the write is not durable.
     CrashInInstall(usize),
     /// A node takes a snapshot.
     Snapshot(usize),
-    /// A node cuts its log behind its snapshot.
+    /// A node compacts its log up to its snapshot.
     Compact(usize),
-    /// A snapshot that was taken somewhere, ever, has come to a node.
+    /// A node receives a snapshot that any node took earlier.
     Install(usize, u16),
     /// A leader is asked to hand over to another node.
     Transfer(usize, usize),
@@ -34,7 +34,7 @@ pub enum Action {
     Change(usize, Wish),
 }
 
-/// Subtracts an action from the remaining budgets. The node that begins a candidacy pays for it.
+/// Subtracts an action from the remaining budgets. Candidacies are counted separately, in `Model::follow`.
 pub(super) fn spend(action: Action, left: &mut Budgets) {
     match action {
         Action::Propose(_) => left.proposals -= 1,
@@ -45,7 +45,7 @@ pub(super) fn spend(action: Action, left: &mut Budgets) {
         Action::Install(..) => left.installs -= 1,
         Action::Transfer(..) => left.transfers -= 1,
         Action::Change(..) => left.changes -= 1,
-        // The log is cut once for each snapshot.
+        // Compaction needs no budget: it happens at most once for each snapshot.
         Action::Deliver(_) | Action::Persist(_) | Action::Campaign(_) | Action::Compact(_) => {}
     }
 }

@@ -1,46 +1,42 @@
-//! Messages that can have no effect any more: a state without them can do the same as a state with them.
+//! Dead messages: messages in flight that can never have an effect again. Removing them does not change which states are reachable.
 //!
-//! Such a message may always be taken for a lost one. It is forgotten, so that states which differ only by it are one. Each
-//! rule rests on a lowest term that a node can ever be in again: its term, or that on its disk as long as a crash may come. A
-//! lowest term never falls, so a dead message stays dead.
+//! A dead message is treated as lost, so states that differ only by dead messages are merged. Each rule uses the lowest term that a node can ever be
+//! in again: its current term, or the term on its disk if a crash is still possible. That term never decreases, so a dead message stays dead.
 //!
-//! 1. *An answer* (to a vote request, an append, a heartbeat) moves only a candidate or a leader of its own term, or a node of
-//!    a lower term, which learns of the newer one. Its receiver is never any of these again if its lowest term is above that
-//!    of the answer, or equal to it while the node does not stand or lead in that term: a node that stands again, stands in a
-//!    higher one. A granted or refused vote moves only a candidate, so it is dead also to the leader of its term.
-//! 2. *A request* of a term below the lowest of its receiver only makes the receiver tell its own term, by an answer that leaves at once
-//!    and changes nothing at the receiver. The same is true of a request for a vote that was given to another in that
-//!    term. The answer is in a term that is not above the highest of the bounds. If the asker can never be in a lower term than that, and
-//!    does not stand or lead, the answer is dead when it is born (rule 1), and so the request is. For a request for
-//!    a vote the asker may lead as well.
+//! 1. *A response* (to a vote request, an append or a heartbeat) affects only a candidate or leader of its term, or a node in a lower term.
+//!    So it is dead if the receiver's lowest term is higher. It is also dead if that term is equal and the receiver is neither candidate
+//!    nor leader in it, because a new candidacy uses a higher term. A vote response affects only a candidate, so it is dead for a leader too.
+//! 2. *A request* with a term below the receiver's lowest term changes nothing at the receiver, which only responds with its own term.
+//!    The same holds for a vote request if the receiver has voted for another node in that term. If the sender is a follower whose lowest
+//!    term is the highest term of the search, the response is dead (rule 1), and so the request is dead too. The sender of a vote request
+//!    may also be a leader.
 //!
-//! 3. *The word to lead in a leader's place* is heard in its own term only, by the followers of that leader; in a lower term it brings the term, and in a
-//!    higher one it is not answered. A node that is beyond it for ever, or in the highest term of the bounds, where no node may stand
-//!    again, is not affected by it.
+//! 3. *`TimeoutNow`* starts an election only in its own term. A node in a lower term learns the term from it, and a node in a higher term
+//!    ignores it. So it is dead if the receiver's lowest term is higher, or is the highest term of the search, where no new election may start.
 //!
-//! 4. *The leader of a term* is remembered for the rule that there is only one. When no node can be in a lower term again and none stands in
-//!    that term, no node can win it any more.
+//! 4. *The leader of a term* is recorded to check that there is only one. The record is dropped when no node can win that term any more:
+//!    no node is a candidate in it, and no node can be in a lower term again.
 //!
-//! What the rules say of the core is checked by a test, over all pairs of a node state and a message of a small cluster: a message that is called
-//! dead changes nothing, and the answer to it is dead. A search can leave the rules out.
+//! A test checks the rules for dead messages against the core, in all states of small clusters: a dead message changes nothing, and
+//! the response to it is dead. A search can disable these rules.
 
 use quorate_core::message::{Envelope, Message};
 use quorate_core::status::Role;
 
 use crate::explore::facts::Facts;
 
-/// What a message is to its receiver.
+/// The sender, receiver, term and kind of a message: enough to decide whether it can still have an effect.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) struct Address {
-    /// The place of the sender.
+    /// The position of the sender (its id minus one).
     pub from: usize,
-    /// The place of the receiver.
+    /// The position of the receiver (its id minus one).
     pub to: usize,
     term: u8,
     kind: Kind,
 }
 
-/// Whether a node may yet win the election of `term`: it stands in it, or may do so later.
+/// Whether a node may still win the election of `term`: it is a candidate in that term, or may become one later.
 pub(super) fn may_win(facts: &Facts, crashes: bool, term: u8) -> bool {
     facts.lowest(crashes).0 < term || (facts.term == term && facts.role == Role::Candidate)
 }
@@ -52,12 +48,12 @@ enum Kind {
     VoteResponse,
     Answer,
     Word,
-    /// Pre-votes speak of a term in which no node stands yet. They are never taken for dead.
+    /// Pre-votes, repairs and donations. The search never drops them as having no effect.
     Other,
 }
 
 impl Address {
-    /// What `envelope` is to its receiver.
+    /// Extracts the sender, receiver, term and kind of `envelope`.
     pub(super) fn of(envelope: &Envelope) -> Address {
         let place = |id: u64| usize::try_from(id - 1).expect("ids are small here");
         Address {

@@ -1,5 +1,5 @@
-//! The disk of a node: the durable data, and the state after a start. The real log is held against crashes by its own tests
-//! and by the simulator; here it is as it promises to be.
+//! The explorer's model of a node's disk: the durable data, and the state after a start. The model assumes a correct log; the
+//! simulator and the log's own tests check the real log under crashes.
 
 use std::sync::Arc;
 
@@ -11,30 +11,30 @@ use quorate_core::types::{EntryId, Term, WriteNumber};
 
 use crate::explore::snapshot::Snapshot;
 
-/// The durable data.
+/// The durable data of one node.
 #[derive(Clone, Default, Hash)]
 pub(super) struct Disk {
     pub(super) hard_state: HardState,
     pub(super) snapshot: Option<Snapshot>,
-    /// What stood before the first entry. It is gone, and remembered for the rules only.
+    /// The compacted entries. The node no longer has them; they are kept only for the checks.
     pub(super) compacted: Vec<Entry>,
     pub(super) entries: Vec<Entry>,
 }
 
-/// A write under way.
+/// A write that is not durable yet.
 #[derive(Clone, Hash)]
 pub(super) struct Pending {
-    /// The newest of the core's writes that this one stands for.
+    /// The number of the core's newest write that was merged into this write.
     pub(super) number: WriteNumber,
     pub(super) hard_state: Option<HardState>,
     pub(super) install: Option<Snapshot>,
     pub(super) entries: Vec<Entry>,
-    /// In order of their binary forms: they leave together.
+    /// The messages to send when the write is durable, sorted by their encoding.
     pub(super) messages: Vec<Envelope>,
 }
 
 impl Disk {
-    /// A write is durable.
+    /// Stores a write on the disk, durably.
     pub(super) fn write(
         &mut self,
         hard_state: Option<HardState>,
@@ -57,7 +57,7 @@ impl Disk {
         }
     }
 
-    /// The log goes on behind a received snapshot: with what stands there, if it holds the last entry that is covered.
+    /// Installs a received snapshot. The entries after it are kept only if the log holds the snapshot's last entry.
     fn install(&mut self, snapshot: Snapshot) {
         let last = snapshot.last();
         assert!(
@@ -71,7 +71,7 @@ impl Disk {
         self.compact();
     }
 
-    /// The log lets go of all that the snapshot covers.
+    /// Removes the entries that the snapshot covers from the log.
     pub(super) fn compact(&mut self) {
         let snapshot = self.snapshot.as_ref().expect("the log is cut behind a snapshot only");
         let last = snapshot.last();
@@ -81,8 +81,8 @@ impl Disk {
         assert!(meets, "log and snapshot meet");
     }
 
-    /// A crash came when a received snapshot had its name and nothing else of its write was durable: the start finishes the install. A
-    /// term may always rise.
+    /// Completes an install after a crash that left only the snapshot file durable. The node's term may rise to the snapshot's term,
+    /// which is always safe.
     pub(super) fn finish_install(&mut self, snapshot: Snapshot) {
         if !self.holds(snapshot.last()) && self.hard_state.term < snapshot.meta.term {
             self.hard_state = HardState { term: snapshot.meta.term, vote: None, ..self.hard_state };
@@ -98,7 +98,7 @@ impl Disk {
         self.entries.last().or(self.compacted.last()).map_or(EntryId::ZERO, |entry| entry.id)
     }
 
-    /// The lowest term that a start goes on in, with the vote in it.
+    /// The term and vote that the node would have after a restart.
     pub(super) fn lowest(&self) -> HardState {
         let taken_in = self.snapshot.as_ref().map_or(Term(0), |snapshot| snapshot.meta.term);
         if taken_in > self.hard_state.term {
@@ -108,7 +108,7 @@ impl Disk {
         }
     }
 
-    /// What a start finds.
+    /// The state that a starting node recovers from this disk.
     pub(super) fn stored(&self) -> Stored {
         let base = self.compacted.last().map_or(EntryId::ZERO, |entry| entry.id);
         let meta = self.snapshot.as_ref().map(|snapshot| snapshot.meta.clone());
@@ -138,13 +138,13 @@ impl Disk {
         }
     }
 
-    /// All that stood or stands on it, from the first entry on.
+    /// All entries on the node's disk from index 1, including the compacted entries.
     pub(super) fn log(&self) -> Vec<Entry> {
         self.compacted.iter().chain(&self.entries).cloned().collect()
     }
 }
 
-/// Brings messages that leave together into the order of their binary forms.
+/// Sorts messages by their encoding, so that equal sets of messages compare equal.
 pub(super) fn sort(messages: &mut [Envelope]) {
     messages.sort_by_cached_key(|envelope| {
         let mut key = BytesMut::new();

@@ -1,4 +1,4 @@
-//! What may happen to one node.
+//! The events that the explorer can apply to one node.
 
 use quorate_core::message::Envelope;
 use quorate_core::types::NodeId;
@@ -6,14 +6,14 @@ use quorate_core::types::NodeId;
 use crate::explore::snapshot::Snapshot;
 use crate::explore::world::Wish;
 
-/// What may happen to one node.
+/// An event that the explorer applies to one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// A message arrives.
     Deliver(Envelope),
     /// The oldest write under way becomes durable.
     Persist,
-    /// It stands for election.
+    /// The node stands for election.
     Campaign,
     /// A client proposes the command with this number.
     Propose(u8),
@@ -21,15 +21,15 @@ pub enum Event {
     Heartbeat,
     /// A leader has heard no other node for an election timeout.
     Silence,
-    /// It loses all that is not durable and starts again.
+    /// The node loses all data that is not durable, and restarts.
     Crash,
-    /// The same, in the moment in which a received snapshot has got its name and nothing else of the write is durable.
+    /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest of the write is not durable.
     CrashInInstall,
-    /// It takes a snapshot of all that it may apply; that is durable at once.
+    /// The node applies its committed, persisted entries and takes a snapshot. The snapshot is durable at once.
     Snapshot,
-    /// Its log lets go of what its snapshot covers.
+    /// A node compacts its log up to its snapshot.
     Compact,
-    /// A snapshot that some node took has come from outside of the protocol, whole and durable.
+    /// The node receives a complete, durable snapshot that some node took. The transfer itself is not modelled.
     Install(Snapshot),
     /// A leader is asked to hand over to this node.
     Transfer(NodeId),

@@ -5,21 +5,21 @@ use quorate_core::status::Role;
 /// The facts about a node state that the rules of the cluster need.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Facts {
-    /// The number of the list of entries that the node has in memory as its log.
+    /// The node's log in memory, as a list id in `Parts`.
     pub log: u16,
-    /// The number of the list of entries on its disk.
+    /// The node's log on disk, as a list id in `Parts`.
     pub disk: u16,
-    /// The number of the list of entries that the node knows to be committed.
+    /// The entries that the node knows to be committed, as a list id in `Parts`.
     pub committed: u16,
-    /// Its term.
+    /// The node's current term.
     pub term: u8,
-    /// Its vote in its term.
+    /// The node's vote in its current term.
     pub(super) vote: Option<u8>,
-    /// Its term and its vote after a crash.
+    /// The term and the vote that the node would have after a crash.
     pub(super) disk_vote: (u8, Option<u8>),
-    /// Its role.
+    /// The node's Raft role.
     pub role: Role,
-    /// The number of the newest membership in its log.
+    /// The newest membership in the node's log, as an id in `Parts`.
     pub members: u16,
     /// The steps that the node may take next.
     pub(super) may: May,

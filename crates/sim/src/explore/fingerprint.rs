@@ -1,9 +1,9 @@
-//! Which states were seen: 64-bit fingerprints, of which five bytes each are kept.
+//! The set of visited states. Each state has a 64-bit fingerprint, of which five bytes are stored.
 //!
-//! Two states with one fingerprint would be taken for one, and what follows from the second would not be explored. With n
-//! states that happens with a probability of about n² / 2^65: one in 370,000 for ten million states, one in 3,700 for a hundred million.
-//! The table knows a fingerprint by its lowest 40 bits and by about where they stand, which the highest bits decide. A new one is
-//! compared with a few others, so that adds n · 8 / 2^40 at most: one in 1,400 for a hundred million.
+//! Two states with one fingerprint would count as one, and the successors of the second would not be explored. With n states that
+//! happens with a probability of about n² / 2^65: one in 370,000 for ten million states, one in 3,700 for a hundred million. The table
+//! identifies a fingerprint by its lowest 40 bits and by its approximate slot, which the highest bits decide. A new one is compared
+//! with a few others, so that adds n · 8 / 2^40 at most: one in 1,400 for a hundred million.
 
 use std::hash::{Hash, Hasher};
 
@@ -41,7 +41,7 @@ pub fn scramble(number: u64) -> u64 {
     mix(number ^ 0x9e37_79b9_7f4a_7c15, 0xe703_7ed1_a0b4_28db)
 }
 
-/// Both halves of the product, one upon the other: every bit of the inputs reaches every bit of the result.
+/// Mixes two numbers by XOR of the halves of a 128-bit product, so that every input bit affects every output bit.
 fn mix(a: u64, b: u64) -> u64 {
     let product = u128::from(a ^ b.rotate_left(32)) * u128::from(b);
     #[expect(clippy::cast_possible_truncation, reason = "the two halves are wanted, one after the other")]
@@ -51,20 +51,20 @@ fn mix(a: u64, b: u64) -> u64 {
 
 /// A set of fingerprints with open addressing, in a table that never grows.
 pub struct Fingerprints {
-    /// The lowest five bytes of each. All zero is a free place.
+    /// The lowest five bytes of each fingerprint. Five zero bytes mark a free slot.
     slots: Vec<u8>,
     len: usize,
     len_max: usize,
 }
 
-/// What became of a fingerprint.
+/// The result of inserting a fingerprint into the set.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Insert {
-    /// It was not there.
+    /// The fingerprint is new and was added.
     New,
-    /// It was there.
+    /// The fingerprint was already in the set.
     Known,
-    /// It is not there, and the table is full.
+    /// The fingerprint is new, but the table is full.
     Full,
 }
 
@@ -78,17 +78,17 @@ impl Fingerprints {
         Fingerprints { slots: vec![0; slots * SLOT_BYTES], len: 0, len_max }
     }
 
-    /// How many fingerprints are in it.
+    /// The number of fingerprints in the set.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether none is in it.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The memory of the table, in bytes, once it has been touched everywhere.
+    /// The memory of the table in bytes, when all of its pages are in use.
     pub fn bytes(&self) -> usize {
         self.slots.len()
     }
@@ -97,7 +97,7 @@ impl Fingerprints {
     pub fn insert(&mut self, fingerprint: u64) -> Insert {
         let [a, b, c, d, e, ..] = fingerprint.to_le_bytes();
         let low = [a, b, c, d, e];
-        // Zero marks a free place, so it shares the place of one.
+        // Zero marks a free slot, so the value 0 is stored as 1.
         let low = if low == FREE { [1, 0, 0, 0, 0] } else { low };
         let slots = self.slots.len() / SLOT_BYTES;
         let product = u128::from(fingerprint) * slots as u128;
@@ -123,5 +123,5 @@ impl Fingerprints {
 
 const SLOT_BYTES: usize = 5;
 const FREE: [u8; SLOT_BYTES] = [0; SLOT_BYTES];
-/// How full the table may get. Fuller ones are searched for long.
+/// The maximum load of the hash table, in percent. Look-ups in a fuller table are slow.
 const FULL_PERCENT: usize = 85;

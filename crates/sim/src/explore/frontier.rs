@@ -1,13 +1,13 @@
-//! The states of one level of the search that wait to be expanded, as bytes in pieces: pieces that were read are given back to the
-//! system at once, so two levels never take more than the wider one and a bit.
+//! The states of one search level that wait to be expanded, encoded in chunks. Each chunk is freed after it is read, so two levels
+//! need little more memory than the larger of them.
 
 use std::collections::VecDeque;
 
-/// States in the order in which they came.
+/// A first-in, first-out queue of encoded states.
 #[derive(Default)]
 pub(super) struct Frontier {
     pieces: VecDeque<Vec<u8>>,
-    /// The states in it.
+    /// The number of states that were added.
     len: u64,
 }
 
@@ -25,7 +25,7 @@ impl Frontier {
         self.len += 1;
     }
 
-    /// Takes the oldest piece: whole states, one behind the other.
+    /// Removes and returns the oldest chunk, which holds a sequence of complete encoded states.
     pub(super) fn take_piece(&mut self) -> Option<Vec<u8>> {
         self.pieces.pop_front()
     }
@@ -35,12 +35,12 @@ impl Frontier {
         self.len
     }
 
-    /// Whether none was added.
+    /// Whether no state was added.
     pub(super) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The memory that it takes, in bytes.
+    /// The memory that the queued states use, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.pieces.len() * PIECE_BYTES
     }

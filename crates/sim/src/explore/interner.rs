@@ -1,10 +1,10 @@
-//! A number for each distinct thing: states are made of a few thousand parts that occur in millions of combinations.
+//! Interning: gives each distinct value a number. States consist of a few thousand parts that occur in millions of combinations.
 
 use std::collections::BTreeMap;
 
 use crate::explore::fingerprint::fingerprint;
 
-/// Distinct things in the order in which they were first seen.
+/// Distinct values, numbered in the order in which they were first seen.
 pub struct Interner<T> {
     numbers: BTreeMap<Box<[u8]>, u32>,
     items: Vec<T>,
@@ -13,12 +13,12 @@ pub struct Interner<T> {
 }
 
 impl<T> Interner<T> {
-    /// Nothing yet.
+    /// An empty interner.
     pub fn new() -> Interner<T> {
         Interner { numbers: BTreeMap::new(), items: Vec::new(), prints: Vec::new(), key_bytes: 0 }
     }
 
-    /// The number of the thing with this key; `make` gives the thing if it is new.
+    /// The number of the value with this key. If the key is new, `make` creates the value.
     pub fn number(&mut self, key: &[u8], make: impl FnOnce() -> T) -> u32 {
         if let Some(number) = self.numbers.get(key) {
             return *number;
@@ -33,27 +33,27 @@ impl<T> Interner<T> {
         number
     }
 
-    /// The thing with this number.
+    /// The interned value with this number.
     pub fn get(&self, number: u32) -> &T {
         &self.items[number as usize]
     }
 
-    /// The fingerprint of the thing with this number.
+    /// The fingerprint of the interned value with this number.
     pub fn print(&self, number: u32) -> u64 {
         self.prints[number as usize]
     }
 
-    /// How many things there are.
+    /// The number of interned values.
     pub fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// Whether there is none.
+    /// Whether no value is interned.
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// The memory of the keys and of the things without what they point to, in bytes.
+    /// The memory of the keys and values in bytes, without the heap data of the values.
     pub fn bytes(&self) -> usize {
         self.key_bytes + self.items.len() * (size_of::<T>() + KEY_OVERHEAD_BYTES)
     }
@@ -65,5 +65,5 @@ impl<T> Default for Interner<T> {
     }
 }
 
-/// A key's pointer, its number, its fingerprint and its share of the tree.
+/// The estimated extra memory for each key: its pointer, number and fingerprint, and its share of the B-tree.
 const KEY_OVERHEAD_BYTES: usize = 56;

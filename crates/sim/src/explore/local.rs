@@ -1,6 +1,6 @@
 //! One node as the explorer sees it: the real core, its disk, and the writes under way with the messages that wait for them.
 //!
-//! The explorer plays the disk, as a test of the core does: it may say that a write is durable.
+//! The explorer simulates the disk, as the tests of the core do: it decides when a write is durable.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -26,27 +26,27 @@ use crate::explore::world::World;
 #[derive(Clone, Hash)]
 pub struct Local {
     raft: Raft,
-    /// What stood before the first entry of the log that the core knows; for the rules only.
+    /// The compacted entries. The node no longer has them; they are kept only for the checks.
     behind: Vec<Entry>,
     disk: Disk,
-    /// Oldest first. None is empty: what would wait for an empty one waits for the one before it.
+    /// The writes that are not durable yet, oldest first. An empty write is merged into the write before it.
     pending: Vec<Pending>,
     world: World,
 }
 
-/// What an event did, besides to the node itself.
+/// The effects of an event that are visible outside the node.
 #[derive(Clone, Debug, Default)]
 pub struct Output {
-    /// What left.
+    /// The messages that the node sent.
     pub sent: Vec<Envelope>,
     /// Whether the node became leader.
     pub elected: bool,
-    /// The members that decided, if the node leads and committed something by counting copies.
+    /// The leader's membership, if the node is the leader and advanced its commit index in this step.
     pub decided: Option<Arc<Membership>>,
 }
 
 impl Local {
-    /// A node that has never run: a voter of the beginning, or a node that waits to be added.
+    /// A node that has never run: an initial voter, or a node that waits to be added.
     pub fn new(node: NodeId, world: World) -> Local {
         let bootstrap = Entry::bootstrap(Membership::of_voters(world.voters()));
         let is_voter = world.voters().any(|voter| voter == node);
@@ -58,7 +58,7 @@ impl Local {
     /// The node after an event.
     ///
     /// # Errors
-    /// What the core says when one of its own assertions fails.
+    /// The panic message, when an assertion of the core fails.
     pub fn after(&self, event: &Event) -> Result<(Local, Output), String> {
         let happen = || {
             let mut local = self.clone();
@@ -116,7 +116,7 @@ impl Local {
         Input::Persisted(number)
     }
 
-    /// All data that is not durable is lost. If it comes in the middle of an install, the received snapshot is named.
+    /// Restarts the node, which loses all data that is not durable. With `in_install`, the snapshot of a pending install survives.
     fn crash(&mut self, in_install: bool) {
         let install = self.pending.drain(..).find_map(|write| write.install);
         if let Some(snapshot) = install.filter(|_| in_install) {
@@ -126,7 +126,7 @@ impl Local {
         self.raft = Raft::new(config(self.raft.node(), self.world), self.disk.stored());
     }
 
-    /// All that may be applied is applied, and a snapshot of it is durable.
+    /// Applies all committed, persisted entries, and stores a durable snapshot of them.
     fn take_snapshot(&mut self) -> Input {
         let through = self.may_apply();
         let before = self.raft.clone();
@@ -140,8 +140,8 @@ impl Local {
         Input::SnapshotTaken { last }
     }
 
-    /// One input, or none, and what it asks for, with all invariants of one node before, between and after. A snapshot that comes with the input is
-    /// the snapshot that a write may install.
+    /// Runs one turn with at most one input, and checks the node's invariants at each stage. `received` is the snapshot that comes
+    /// with the input, which a write may install.
     fn turn(&mut self, input: Option<Input>, received: Option<&Snapshot>, output: &mut Output) {
         let before = self.raft.clone();
         if let Some(input) = input {
@@ -198,62 +198,62 @@ impl Local {
         }
     }
 
-    /// Its term.
+    /// The node's current term.
     pub fn term(&self) -> Term {
         self.raft.term()
     }
 
-    /// Its vote in this term.
+    /// The node's vote in its current term.
     pub fn vote(&self) -> Option<NodeId> {
         self.raft.status().vote
     }
 
-    /// The term and the vote that it would have after a crash.
+    /// The term and the vote that the node would have after a crash.
     pub fn lowest(&self) -> HardState {
         self.disk.lowest()
     }
 
-    /// What it is in its term.
+    /// The node's Raft role.
     pub fn role(&self) -> Role {
         self.raft.role()
     }
 
-    /// For how many writes it waits.
+    /// The number of the node's writes that are not durable yet.
     pub fn writes_under_way(&self) -> usize {
         self.pending.len()
     }
 
-    /// Whether one of these installs a snapshot.
+    /// Whether one of the node's pending writes installs a snapshot.
     pub fn installs(&self) -> bool {
         self.pending.iter().any(|write| write.install.is_some())
     }
 
-    /// How far it knows its log to be committed.
+    /// The node's commit index.
     pub fn commit(&self) -> Index {
         self.raft.commit_index()
     }
 
-    /// How far its state machine may go: to the last entry that is committed and on the own disk.
+    /// The highest index that the node may apply: committed, and on its own disk.
     pub fn may_apply(&self) -> Index {
         self.raft.commit_index().min(self.raft.status().persisted)
     }
 
-    /// The last entry of its newest snapshot.
+    /// The last entry that the node's newest snapshot covers.
     pub fn snapshot_last(&self) -> EntryId {
         self.raft.snapshot()
     }
 
-    /// Its newest snapshot.
+    /// The node's newest snapshot.
     pub fn snapshot(&self) -> Option<&Snapshot> {
         self.disk.snapshot.as_ref()
     }
 
-    /// The entry before the first one of its log.
+    /// The last compacted entry, after which the node's log begins.
     pub fn base(&self) -> EntryId {
         self.raft.base()
     }
 
-    /// Its log as it knows it, from the first entry on.
+    /// The node's log in memory from index 1, including the compacted entries.
     pub fn log(&self) -> Vec<Entry> {
         let from = self.raft.base().index.next();
         let entries = self.raft.entries(from, self.raft.last().index, usize::MAX);
@@ -261,12 +261,12 @@ impl Local {
         self.behind.iter().cloned().chain(entries).collect()
     }
 
-    /// Its log as its disk holds it, or held it before it was cut.
+    /// All entries on the node's disk from index 1, including the compacted entries.
     pub fn disk(&self) -> Vec<Entry> {
         self.disk.log()
     }
 
-    /// One line about it.
+    /// The node's state as one line of text.
     pub fn line(&self) -> String {
         let ids = |entries: &[Entry], base: EntryId| {
             let held = entries.iter().filter(|entry| entry.id.index > base.index);
@@ -287,7 +287,7 @@ impl Local {
     }
 }
 
-/// Timers never fire by themselves here: an election timeout is out of reach of any number of heartbeats.
+/// The Raft settings of a node. The election timeout is so long that the ticks for heartbeats never reach it.
 fn config(node: NodeId, world: World) -> Config {
     let sound = Config::new(node);
     Config {
@@ -304,5 +304,5 @@ fn config(node: NodeId, world: World) -> Config {
 
 const HEARTBEAT_TICKS: u64 = 1;
 const ELECTION_TICKS: u64 = 1 << 32;
-/// The ticket of a transfer or a change. It makes no difference.
+/// The ticket of every leadership transfer and membership change. Its value does not matter.
 const TICKET: u64 = 1;

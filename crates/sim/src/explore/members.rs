@@ -1,5 +1,5 @@
-//! The deciding members, computed from the entries of a log without asking the node, and the legal changes (thesis
-//! chapter 4). The checks of the simulator define a quorum.
+//! Finds the active membership in a log without asking the node, and checks that membership changes are legal (thesis chapter 4).
+//! Quorums are defined in `check/members.rs`.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ pub(super) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {
     })
 }
 
-/// A leader of `term` that has committed up to `commit` has made what stands behind the first `len` entries of its log.
+/// Checks the membership entries that a leader of `term` has appended after the first `len` entries. `commit` is its commit index.
 ///
 /// # Panics
-/// If it changed members too early.
+/// If the leader changed the membership too early, or reused a node id.
 pub(super) fn check_made(log: &[Entry], len: usize, commit: Index, term: Term) {
     for (place, entry) in log.iter().enumerate().skip(len) {
         let Payload::Membership(membership) = &entry.payload else { continue };

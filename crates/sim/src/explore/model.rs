@@ -1,5 +1,5 @@
-//! What may happen next in a state, and what comes of that. What the numbers of a state stand for is in `parts.rs`, and what an
-//! event does to a node in `outcomes.rs`.
+//! The possible actions in a cluster state, and their successor states. `parts.rs` resolves the ids in a state, and `outcomes.rs`
+//! computes the effect of an event on a node.
 
 use quorate_core::status::Role;
 
@@ -13,18 +13,18 @@ use crate::explore::rules::{self, Moved};
 use crate::explore::state::{Budgets, State};
 use crate::explore::world::World;
 
-/// How large the cluster is and how much may happen.
+/// The bounds of a search: the size of the cluster, and how often each action may happen.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Bounds {
-    /// The nodes, and how they talk.
+    /// The nodes of the cluster and the behaviour of their messages.
     pub world: World,
     /// Where the search begins.
     pub start: Start,
     /// The highest term in which a node may stand for election.
     pub terms: u8,
-    /// What else may happen.
+    /// How many proposals, crashes and other actions are allowed.
     pub budgets: Budgets,
-    /// Whether messages that can do nothing any more are forgotten (`dead.rs`). A search without this shows that nothing is missed.
+    /// Whether the search drops messages that can have no effect any more (`dead.rs`). Tests turn this off to show that no state is missed.
     pub forgets_dead: bool,
 }
 
@@ -43,7 +43,7 @@ pub enum Start {
     Figure8,
 }
 
-/// A cluster, and all that is known of its states.
+/// The model of a cluster: the bounds of the search, the interned parts of states, and the cached results of events.
 pub struct Model {
     pub(super) bounds: Bounds,
     pub(super) parts: Parts,
@@ -51,17 +51,17 @@ pub struct Model {
 }
 
 impl Model {
-    /// Nothing is known yet.
+    /// A model in which no state has been explored yet.
     pub fn new(bounds: Bounds) -> Model {
         Model { bounds, parts: Parts::default(), outcomes: Outcomes::default() }
     }
 
-    /// What the numbers of the states stand for.
+    /// The interned nodes, messages and logs to which the ids in a state refer.
     pub fn parts(&self) -> &Parts {
         &self.parts
     }
 
-    /// Adds the fingerprints of all parts up anew.
+    /// Recomputes `state.sum`, the sum of the fingerprints of the state's parts.
     pub fn sum(&self, state: &mut State) {
         let State { nodes, messages, snapshots, committed, leaders, left, .. } = &*state;
         let nodes = nodes.iter().map(|node| self.parts.locals.print(*node));
@@ -73,7 +73,7 @@ impl Model {
         state.sum = all.fold(0, u64::wrapping_add);
     }
 
-    /// The fingerprint by which the search knows a state again.
+    /// The fingerprint by which the search recognises a visited state.
     pub fn fingerprint(&self, state: &State) -> u64 {
         scramble(state.sum)
     }
@@ -125,10 +125,10 @@ impl Model {
         }
     }
 
-    /// Puts what comes of an action into `next`. Returns false if nothing does: what changes nothing is not followed.
+    /// Writes the state after `action` into `next`. Returns false if the action changes nothing or exceeds the bounds.
     ///
     /// # Errors
-    /// A rule that is broken by it.
+    /// When the action breaks a rule.
     pub fn follow(&mut self, state: &State, action: Action, next: &mut State) -> Result<bool, Violation> {
         let (node, code) = outcomes::code(&self.parts, state, action);
         let from = state.nodes[node];
@@ -168,7 +168,7 @@ impl Model {
         Ok(true)
     }
 
-    /// The node at this place has just taken a snapshot: from now on any node may get it.
+    /// Checks and records the snapshot that `node` has just taken. From now on any node may receive it.
     fn note_snapshot(&mut self, state: &mut State, node: usize) -> Result<(), Violation> {
         let taken = self.parts.local(state.nodes[node]).snapshot().expect("it was taken just now").clone();
         let covered = self.parts.list_number(&taken.covered);
@@ -199,7 +199,7 @@ impl Model {
         });
     }
 
-    /// An estimate of the memory of all of it, in bytes.
+    /// The estimated memory of the model, in bytes.
     pub fn bytes(&self) -> usize {
         self.parts.bytes() + self.outcomes.bytes()
     }
@@ -213,6 +213,6 @@ fn budget_print(left: Budgets) -> u64 {
     scramble(left.packed() << 8 | BUDGET_KIND)
 }
 
-/// Parts of different kinds have different fingerprints.
+/// Tags that are mixed into fingerprints, so that a leader and a budget never have the same fingerprint.
 const LEADER_KIND: u64 = 1;
 const BUDGET_KIND: u64 = 2;

@@ -1,5 +1,5 @@
-//! What an event does to a node. That depends on the node alone, so it is computed once for each pair of them, by the real core, with all
-//! invariants of one node; after that it is looked up.
+//! A cache of the effect of each event on each node state. The real core computes the effect once, and the node's invariants are
+//! checked then. Later uses look it up.
 
 use quorate_core::types::NodeId;
 
@@ -10,10 +10,10 @@ use crate::explore::parts::Parts;
 use crate::explore::state::State;
 use crate::explore::world::Wish;
 
-/// The steps that were tried so far.
+/// The cached results of all pairs of node state and event that were tried so far.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    /// For each node state, the events that were tried, with the place of what came of each.
+    /// For each node state: the codes of the tried events, each with the position of its result in `outcomes`.
     tried: Vec<Vec<(u32, u32)>>,
     outcomes: Vec<Outcome>,
 }
@@ -24,7 +24,7 @@ pub(super) struct Outcome {
     pub(super) to: u32,
     pub(super) sent: Vec<u16>,
     pub(super) elected: bool,
-    /// The members that decided with a leader.
+    /// The leader's membership, if the node is the leader and advanced its commit index in this step.
     pub(super) decided: Option<u16>,
 }
 
@@ -56,13 +56,13 @@ impl Outcomes {
         Ok(&self.outcomes[place as usize])
     }
 
-    /// An estimate of the memory of all of it, in bytes.
+    /// The estimated memory of the cached results, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.outcomes.len() * (size_of::<Outcome>() + OUTCOME_HEAP_BYTES)
     }
 }
 
-/// Which node an action moves, and the code of the event that it is to that node.
+/// Translates an action into the position of the affected node and the numeric code of that node's event.
 pub(super) fn code(parts: &Parts, state: &State, action: Action) -> (usize, u32) {
     match action {
         Action::Deliver(message) => (parts.address(message).to, DELIVER | u32::from(message)),
@@ -81,7 +81,7 @@ pub(super) fn code(parts: &Parts, state: &State, action: Action) -> (usize, u32)
     }
 }
 
-/// The event that a code stands for.
+/// Decodes the numeric code of an event.
 pub(super) fn event(parts: &Parts, code: u32) -> Event {
     let argument = code & ARGUMENT;
     match code & !ARGUMENT {
@@ -120,5 +120,5 @@ const COMPACT: u32 = 9 << 16;
 const INSTALL: u32 = 10 << 16;
 const TRANSFER: u32 = 11 << 16;
 const CHANGE: u32 = 12 << 16;
-/// The messages of an outcome and its place in the list of tried steps.
+/// The estimated heap memory of one outcome: its messages and its item in `tried`.
 const OUTCOME_HEAP_BYTES: usize = 24;

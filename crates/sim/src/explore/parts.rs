@@ -22,9 +22,9 @@ pub struct Parts {
     pub(super) messages: Interner<Envelope>,
     addresses: Vec<Address>,
     entries: Interner<Entry>,
-    /// Lists of numbers of entries.
+    /// The distinct logs, each as a list of the ids of interned entries.
     pub(super) lists: Interner<Vec<u16>>,
-    /// The memberships that have decided somewhere, or may have.
+    /// The distinct memberships that were active on any node.
     memberships: Interner<Arc<Membership>>,
     pub(super) snapshots: Interner<Snapshot>,
     pub(super) locals: Interner<Local>,
@@ -87,7 +87,7 @@ impl Parts {
         narrow(self.memberships.number(&key(membership), || Arc::clone(membership)))
     }
 
-    /// The messages in flight from one node to another, given by their places, in order of their numbers.
+    /// The sorted ids of the messages in flight from `from` to `to`. Both are node positions (id minus one).
     pub fn on_the_way(&self, state: &State, from: usize, to: usize) -> Vec<u16> {
         let goes = |message: &&u16| {
             let address = &self.addresses[usize::from(**message)];
@@ -101,37 +101,37 @@ impl Parts {
         self.facts[local as usize]
     }
 
-    /// A node state.
+    /// The node state that was interned as `number`.
     pub fn local(&self, number: u32) -> &Local {
         self.locals.get(number)
     }
 
-    /// A message.
+    /// The message that was interned as `number`.
     pub fn message(&self, number: u16) -> &Envelope {
         self.messages.get(u32::from(number))
     }
 
-    /// A snapshot.
+    /// The snapshot that was interned as `number`.
     pub fn snapshot(&self, number: u16) -> &Snapshot {
         self.snapshots.get(u32::from(number))
     }
 
-    /// A membership.
+    /// The membership that was interned as `number`.
     pub fn members(&self, number: u16) -> &Membership {
         self.memberships.get(u32::from(number))
     }
 
-    /// A list of numbers of entries.
+    /// The log that was interned as `number`, as the ids of its interned entries.
     pub fn list(&self, number: u16) -> &[u16] {
         self.lists.get(u32::from(number))
     }
 
-    /// An entry.
+    /// The entry that was interned as `number`.
     pub fn entry(&self, number: u16) -> &Entry {
         self.entries.get(u32::from(number))
     }
 
-    /// Sender and receiver of a message, and its meaning to the receiver.
+    /// The sender, receiver, term and kind of an interned message.
     pub(super) fn address(&self, message: u16) -> Address {
         self.addresses[usize::from(message)]
     }
@@ -141,24 +141,24 @@ impl Parts {
         (self.locals.len(), self.messages.len())
     }
 
-    /// Whether the numbers of messages, entries, lists or members may not suffice for one more state.
+    /// Whether the 16-bit ids for messages, entries, lists, memberships or snapshots are almost used up.
     pub fn is_full(&self) -> bool {
         let lens = [self.messages.len(), self.entries.len(), self.lists.len(), self.memberships.len()];
         lens.iter().chain([&self.snapshots.len()]).any(|len| *len > PARTS_MAX)
     }
 
-    /// An estimate of the memory of all of them, in bytes.
+    /// The estimated memory of the interned node states and messages, in bytes.
     pub fn bytes(&self) -> usize {
         self.locals.bytes() + self.locals.len() * LOCAL_HEAP_BYTES + self.messages.bytes()
     }
 }
 
-/// The search looks at [`Model::is_full`] after every state.
+/// Converts an id to 16 bits. It fits, because the search checks [`Parts::is_full`] after every state.
 fn narrow(number: u32) -> u16 {
     u16::try_from(number).expect("the search ends before the numbers do")
 }
 
-/// What a node state points to: its window, its disk, its writes, its peers.
+/// The estimated heap memory of one node state: its entries in memory, disk, writes and peers.
 const LOCAL_HEAP_BYTES: usize = 2_000;
-/// Far more than any search that fits in memory needs, and 16 bits less what one state may add.
+/// The maximum number of interned parts with 16-bit ids, for each kind. The margin below 2^16 covers the parts that one more state may add.
 const PARTS_MAX: usize = 60_000;

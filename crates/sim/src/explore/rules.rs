@@ -1,5 +1,4 @@
-//! What must hold of the cluster in every state (thesis figure 3.2). What must hold of one node is checked where the node
-//! takes its step.
+//! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `local.rs` checks the invariants of a single node.
 
 use quorate_core::types::NodeId;
 
@@ -11,19 +10,19 @@ use crate::explore::state::State;
 /// A step of a node, and its result.
 #[derive(Copy, Clone)]
 pub(super) struct Moved {
-    /// The place of the node.
+    /// The position of the node (its id minus one).
     pub node: usize,
-    /// Its state before.
+    /// The id of the node's state before the step.
     pub from: u32,
-    /// Whether it became leader.
+    /// Whether the node became leader in this step.
     pub elected: bool,
-    /// The members that decided with it, if it leads and committed something.
+    /// The leader's membership, if the node is the leader and advanced its commit index in this step.
     pub decided: Option<u16>,
     /// Whether the members of the cluster may change.
     pub members_change: bool,
 }
 
-/// Checks a state in which a node has just moved, and notes what it has newly committed or won.
+/// Checks the cluster after a step of one node, and records that node's new commits or election win.
 ///
 /// # Errors
 /// The first rule that is broken.
@@ -37,7 +36,7 @@ pub(super) fn check(parts: &Parts, state: &mut State, moved: Moved) -> Result<()
     check_durable(parts, state, moved)
 }
 
-/// A snapshot holds committed entries, in their order: by log matching equal states at equal indices.
+/// Checks that a snapshot covers a prefix of the committed entries. So snapshots at equal indices hold equal states.
 pub(super) fn check_snapshot(
     parts: &Parts,
     state: &State,
@@ -67,7 +66,7 @@ fn check_elected(parts: &Parts, state: &mut State, moved: Moved) -> Result<(), V
         check_voters(parts, state, node)?;
     }
     let committed = parts.list(state.committed);
-    // A leader commits with an entry of its own term: a leader of an earlier term than that needs nothing of it.
+    // The last committed entry has the term of the leader that committed it. A leader of an earlier term need not hold these entries.
     let newest = committed.last().map_or(0, |entry| parts.entry(*entry).id.term.0);
     if newest <= u64::from(facts.term) && !parts.list(facts.log).starts_with(committed) {
         let what = format!("n{id} leads term {} without {}", facts.term, ids(parts, committed));
@@ -76,8 +75,8 @@ fn check_elected(parts: &Parts, state: &mut State, moved: Moved) -> Result<(), V
     Ok(())
 }
 
-/// A leader is elected by a quorum of the members that are in force in its log, and by no other node. A node in a later term may
-/// have voted as well.
+/// Checks that a new leader has the votes of a quorum of the newest membership in its log. A voter in a later term counts, because it
+/// may have voted before its term rose.
 fn check_voters(parts: &Parts, state: &State, node: usize) -> Result<(), Violation> {
     let facts = parts.facts(state.nodes[node]);
     let own = u8::try_from(node + 1).expect("there are few nodes");
@@ -146,8 +145,8 @@ fn note_committed(parts: &Parts, state: &mut State, changed: usize) -> Result<()
     Ok(())
 }
 
-/// Committed entries stay on the disks of a quorum for ever. Where the members change, a quorum of the members in force at the
-/// leader when it decided: from then on it is leader completeness that keeps it.
+/// Checks that committed entries are on the disks of a quorum. If the membership may change, this is checked only at the commit, with
+/// the leader's membership; afterwards leader completeness protects the entries.
 fn check_durable(parts: &Parts, state: &State, moved: Moved) -> Result<(), Violation> {
     let committed = parts.list(state.committed);
     let holds = |local: u32, list: &[u16]| parts.list(parts.facts(local).disk).starts_with(list);

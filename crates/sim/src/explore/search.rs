@@ -1,9 +1,8 @@
-//! Breadth first, level by level: the first state that breaks a rule needs the fewest steps.
+//! The breadth-first search over cluster states. It finds a broken rule by a shortest path.
 //!
-//! Of each state five bytes of its fingerprint are kept, and the whole state until it is expanded. When a rule is broken, the search is
-//! run once more up to that state, and this time it is also kept which of its parent's actions led to each state, and how many new
-//! states it led to. The path follows from the counts: states are numbered as they are found, so the children of a state are
-//! numbered after those of the state before it.
+//! The search keeps five bytes of each state's fingerprint, and the whole state only until it is expanded. When a rule is broken, the
+//! search runs again, and records for each state the action that led to it and its number of new children. These counts give the path:
+//! states are numbered as they are found, so the children of a state follow the children of the previous state.
 
 use crate::check::Violation;
 use crate::explore::action::Action;
@@ -12,12 +11,12 @@ use crate::explore::frontier::Frontier;
 use crate::explore::model::{Bounds, Model};
 use crate::explore::state::{MESSAGES_MAX, State};
 
-/// How much may be explored.
+/// The resource limits of a search.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// States. The table of fingerprints is made for so many.
+    /// The maximum number of states. It determines the size of the fingerprint table.
     pub states_max: u64,
-    /// Memory, in bytes, as the search counts it.
+    /// The maximum memory in bytes, by the search's own estimate.
     pub bytes_max: usize,
 }
 
@@ -26,39 +25,39 @@ pub struct Limits {
 pub enum Ended {
     /// Every state was seen and all rules held in each.
     Complete,
-    /// A limit was reached; which one. All rules held in the states that were seen.
+    /// The named limit was reached. All rules held in the visited states.
     Limit(&'static str),
-    /// A rule was broken, by the last of these steps from the start on.
+    /// A rule was broken. The actions are the path from the initial state; the last action breaks the rule.
     Broken(Violation, Vec<Action>),
 }
 
 /// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// How it ended.
+    /// How the search ended.
     pub ended: Ended,
-    /// Distinct states.
+    /// The number of distinct states.
     pub states: u64,
-    /// Actions that were followed.
+    /// The number of actions that the search followed.
     pub actions: u64,
-    /// The length of the longest shortest path.
+    /// The depth of the search: the largest distance of a state from the initial state.
     pub depth: u64,
-    /// The states of the widest level.
+    /// The number of states in the largest level of the search.
     pub widest: u64,
-    /// Distinct node states, and distinct messages.
+    /// The numbers of distinct node states and of distinct messages.
     pub parts: (usize, usize),
-    /// The most memory that was taken, in bytes.
+    /// The estimated peak memory of the search, in bytes.
     pub bytes: usize,
 }
 
-/// A search.
+/// A breadth-first search over the states of a cluster.
 pub struct Search {
     model: Model,
     limits: Limits,
     seen: Fingerprints,
-    /// How the states were reached, when that is wanted.
+    /// How each state was reached. Recorded only in the second search, which finds the path to a broken rule.
     origins: Option<Origins>,
-    /// The states that were found while the level before was expanded.
+    /// The newly found states, which form the next level of the search.
     found: Frontier,
     key: Vec<u8>,
     actions: u64,
@@ -70,7 +69,7 @@ pub struct Search {
     told: Option<Box<dyn FnMut(u64, u64)>>,
 }
 
-/// How states were reached.
+/// The data from which the path to each state is reconstructed.
 #[derive(Default)]
 struct Origins {
     /// For each state but the first: which of its parent's actions led to it.
@@ -98,7 +97,7 @@ impl Search {
         }
     }
 
-    /// Tells after each level how deep the search is and how many states it has seen.
+    /// Sets a callback that gets the depth and the number of visited states after each level.
     pub fn tell_levels(&mut self, told: Box<dyn FnMut(u64, u64)>) {
         self.told = Some(told);
     }
@@ -107,12 +106,12 @@ impl Search {
         Fingerprints::new(limits.states_max + STATES_MARGIN, limits.bytes_max / 4 * 3)
     }
 
-    /// Sees every state, or ends earlier.
+    /// Visits every state, unless a rule is broken or a limit is reached first.
     pub fn run(&mut self) -> Found {
         self.run_with(&mut |_, _| {})
     }
 
-    /// The same, and shows every state that it expands to `look`.
+    /// Like `run`, and calls `look` with every state that the search expands.
     pub fn run_with(&mut self, look: &mut dyn FnMut(&Model, &State)) -> Found {
         let ended = match self.levels(look) {
             Ended::Broken(violation, _) => self.broken(&violation),
@@ -130,7 +129,7 @@ impl Search {
         }
     }
 
-    /// Searches again, to the same end, for the path to it.
+    /// Repeats the search up to the same violation, this time recording the path to it.
     fn broken(&mut self, violation: &Violation) -> Ended {
         self.seen = Search::nothing_seen(self.limits);
         self.origins = Some(Origins::default());
@@ -142,7 +141,7 @@ impl Search {
         ended
     }
 
-    /// What the numbers of the states stand for.
+    /// The model of the cluster, which resolves the ids in states and actions.
     pub fn model(&mut self) -> &mut Model {
         &mut self.model
     }
@@ -230,14 +229,14 @@ impl Search {
         insert
     }
 
-    /// The actions that lead to the state that is expanded now, if it is kept how states were reached.
+    /// The actions that lead to the state that is being expanded. Empty if `origins` is not recorded.
     fn path(&mut self) -> Vec<Action> {
         let Some(origins) = &self.origins else { return Vec::new() };
         let mut path = Vec::new();
         let mut at = origins.children.len();
         while at > 0 {
             path.push(origins.actions[at - 1]);
-            // The children of the states up to the parent, the parent's own included, are just enough to reach `at`.
+            // The parent is the first state at which the running sum of children reaches `at`.
             let mut found = 0;
             at = origins
                 .children
@@ -266,7 +265,7 @@ impl Search {
         path
     }
 
-    /// Counts the memory that is taken while so many bytes of the level are left.
+    /// Updates the peak memory. `level` is the size in bytes of the unexpanded rest of the current level.
     fn count_bytes(&mut self, level: usize) {
         let origins = self.origins.as_ref();
         let origins = origins.map_or(0, |kept| kept.actions.capacity() + kept.children.capacity());
@@ -275,5 +274,5 @@ impl Search {
     }
 }
 
-/// The last state that is expanded may lead to more than the limit allows.
+/// Extra capacity of the fingerprint table, because the successors of the last expanded state may exceed `states_max`.
 const STATES_MARGIN: u64 = 256;

@@ -1,5 +1,5 @@
-//! A snapshot as the explorer plays it: the state in it is the list of all entries that were applied, so that two states
-//! can be compared, and a log that was cut can still be compared with a whole log.
+//! The explorer's model of a snapshot. Its state is the list of all applied entries, so two states can be compared, and a compacted
+//! log can be compared with a complete log.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use quorate_core::types::{EntryId, Term};
 
 use crate::explore::members;
 
-/// A snapshot.
+/// A snapshot whose state is the list of the entries that it covers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Snapshot {
-    /// What the protocol knows of it.
+    /// The snapshot's metadata, as the Raft core sees it.
     pub meta: SnapshotMeta,
-    /// All that it covers, from the first entry on.
+    /// All entries that the snapshot covers, from index 1.
     pub covered: Vec<Entry>,
 }
 
 impl Snapshot {
-    /// What a node of this term takes that has applied these entries, one at least.
+    /// The snapshot of a node in `term` that has applied `covered`, which must not be empty.
     pub(super) fn of(covered: &[Entry], term: Term) -> Snapshot {
         let last = covered.last().expect("a snapshot covers something");
         let (membership_index, membership) =
@@ -37,7 +37,7 @@ impl Snapshot {
         Snapshot { meta, covered: covered.to_vec() }
     }
 
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub fn last(&self) -> EntryId {
         self.meta.last
     }

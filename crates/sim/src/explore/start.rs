@@ -1,5 +1,5 @@
-//! Where a search begins. Some rules need five nodes and several terms before they matter: from an empty cluster that is too far
-//! away, so a search may begin at the end of a story. The story is played by the real nodes, under all rules.
+//! The initial state of a search. Some rules matter only with five nodes and several terms, which is too many steps from an empty
+//! cluster. So a search may begin after a scripted scenario, which runs on the real nodes with all checks.
 
 use quorate_core::status::Role;
 
@@ -8,14 +8,14 @@ use crate::explore::local::Local;
 use crate::explore::model::{Bounds, Model, Start};
 use crate::explore::state::{Budgets, State};
 
-/// A scene of a story. Nodes are given by their ids.
+/// One step of the scripted scenario that leads to the initial state. Nodes are given by their ids.
 #[derive(Copy, Clone)]
 enum Scene {
     Campaign(usize),
-    /// All its writes become durable.
+    /// All pending writes of the node become durable.
     Persist(usize),
     Crash(usize),
-    /// All that is on the way from the first to the second arrives.
+    /// All messages in flight from the first node to the second node arrive.
     Arrive(usize, usize),
 }
 
@@ -34,7 +34,7 @@ const FIGURE_8: &[Scene] = &{
         Persist(1),
         Arrive(1, 2),
         Persist(2),
-        // n5 has heard of nothing. It stands twice, and wins term 2 with the votes of nodes that lack that entry.
+        // n5 has received nothing. It campaigns twice, and wins term 2 with the votes of nodes that lack n1's entry.
         Campaign(5),
         Persist(5),
         Campaign(5),
@@ -46,7 +46,7 @@ const FIGURE_8: &[Scene] = &{
         Arrive(3, 5),
         Arrive(4, 5),
         Persist(5),
-        // n1 crashes, stands twice as well, and wins term 3.
+        // n1 crashes, campaigns twice, and wins term 3.
         Crash(1),
         Campaign(1),
         Persist(1),
@@ -82,10 +82,10 @@ impl Model {
     }
 }
 
-/// Leads an empty cluster to the start. What happens on the way is not counted against the budgets.
+/// Brings an empty cluster into the state `start`. These steps do not count against the budgets.
 ///
 /// # Panics
-/// If a rule is broken on the way, or a scene does nothing: then the story has to be told anew.
+/// If the scripted scenario breaks a rule, or one of its steps does nothing. Then the scenario must be updated.
 fn lead(model: &mut Model, state: &mut State, start: Start) {
     let left = state.left;
     match start {
@@ -135,7 +135,7 @@ fn settle(model: &mut Model, state: &mut State) {
             play(model, state, Action::Persist(node));
         } else if let Some(message) = state.messages.first().copied() {
             play(model, state, Action::Deliver(message));
-            // Where messages stay, this one has done what it could.
+            // With `messages_stay`, a delivered message is still in flight. Remove it, so that the loop ends.
             if state.messages.contains(&message) {
                 state.remove(message);
                 model.sum(state);

@@ -1,33 +1,33 @@
 //! A state of the cluster as a handful of numbers.
 
-/// What may still happen, and how often. Each is spent, so that the number of states is finite.
+/// How often each kind of action may still happen. The budgets keep the number of states finite.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Budgets {
     /// Commands that clients may propose.
     pub proposals: u8,
-    /// Crashes.
+    /// How many crashes may still happen.
     pub crashes: u8,
-    /// Heartbeat rounds of leaders.
+    /// How many heartbeat rounds leaders may still begin.
     pub heartbeats: u8,
     /// Times that a leader finds itself without a quorum.
     pub silences: u8,
     /// Candidacies, of all nodes in all terms. `None` is as many as the terms allow, and is not counted down.
     pub campaigns: Option<u8>,
-    /// Snapshots that nodes take. The log is cut behind each, sooner or later or never.
+    /// How many snapshots nodes may still take. Each snapshot allows one compaction, at any later time.
     pub snapshots: u8,
-    /// Snapshots that come to a node, from any node that took one.
+    /// How many snapshots nodes may still receive.
     pub installs: u8,
     /// Times that a leader is asked to hand over.
     pub transfers: u8,
-    /// Times that a leader is asked to change the members. What follows from a change by itself is not counted.
+    /// How many membership changes may still be requested. The automatic later steps of a change are not counted.
     pub changes: u8,
 }
 
 impl Budgets {
-    /// All of them, in one number.
+    /// All budgets packed into one number, with four bits each.
     ///
     /// # Panics
-    /// If one is larger than [`BUDGET_MAX`].
+    /// If a budget is larger than [`BUDGET_MAX`].
     pub fn packed(self) -> u64 {
         let Budgets { proposals, crashes, heartbeats, silences, campaigns, .. } = self;
         let Budgets { snapshots, installs, transfers, changes, .. } = self;
@@ -56,12 +56,12 @@ impl Budgets {
     }
 }
 
-/// All of a cluster. The numbers are those of [`crate::explore::model::Model`].
+/// The state of the whole cluster. Its numbers are the ids of parts interned in [`crate::explore::model::Model`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     /// The state of each node, in order of their ids.
     pub nodes: Vec<u32>,
-    /// The messages in flight, in order of their numbers. A message may be in flight several times, unless messages stay.
+    /// The sorted ids of the messages in flight. An id may occur several times, unless `messages_stay` is set.
     pub messages: Vec<u16>,
     /// The snapshots that were ever taken, in order of their numbers. A node that took one may give it to any node, at any time.
     pub snapshots: Vec<u16>,
@@ -69,15 +69,14 @@ pub struct State {
     pub committed: u16,
     /// The leader of each term, from term 1 on; 0 if there was none.
     pub leaders: Vec<u8>,
-    /// What may still happen.
+    /// How often each kind of action may still happen.
     pub left: Budgets,
-    /// The sum of the fingerprints of all parts. It follows from the rest.
+    /// The sum of the fingerprints of all parts, derived from the other fields.
     pub sum: u64,
 }
 
 impl State {
-    /// Appends the state to `out`, without the sum. Small numbers take one byte, and of the messages only the distances are
-    /// written: a state takes about 25 bytes.
+    /// Appends the encoded state to `out`, without `sum`. Numbers are varints and message ids are delta-encoded, so a state takes about 25 bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for node in &self.nodes {
             put(out, u64::from(*node));
@@ -95,8 +94,8 @@ impl State {
         }
     }
 
-    /// Takes the state at the front of `bytes` in place of this one, which tells how many nodes and terms there are.
-    /// Returns how many bytes it took. The sum is left as it was.
+    /// Decodes the state at the front of `bytes` into `self`, which must already have the right numbers of nodes and terms. Returns
+    /// the number of bytes read. `sum` is not updated.
     pub fn decode(&mut self, bytes: &[u8]) -> usize {
         let mut reader = Reader { bytes, at: 0 };
         for node in &mut self.nodes {
@@ -132,7 +131,7 @@ impl State {
     }
 }
 
-/// Seven bits in each byte, the lowest first; the highest bit says that more follow.
+/// Appends `number` as a varint: seven bits in each byte, the lowest first. The highest bit says that more bytes follow.
 fn put(out: &mut Vec<u8>, mut number: u64) {
     while let [low, ..] = number.to_le_bytes()
         && number > 0x7f

@@ -1,4 +1,4 @@
-//! A path through the states, told step by step.
+//! Formats the path to a broken rule as text, step by step.
 
 use quorate_core::message::{Envelope, Message};
 use quorate_core::types::EntryId;
@@ -8,7 +8,7 @@ use crate::explore::action::Action;
 use crate::explore::model::Model;
 use crate::explore::state::State;
 
-/// Tells a path from the start on, with the node of each step as it is after it, and which rule the last step breaks.
+/// Formats each step of `path` with the resulting state of its node, and then the rule that the last step breaks.
 pub fn tell(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<String> {
     let mut lines = Vec::new();
     let (mut state, mut next) = (model.start(), State::default());
@@ -25,7 +25,7 @@ pub fn tell(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<St
     lines
 }
 
-/// The action in words, and the place of the node that it moves.
+/// The action as text, and the position of the affected node.
 fn describe(model: &Model, action: Action) -> (String, usize) {
     match action {
         Action::Deliver(message) => {

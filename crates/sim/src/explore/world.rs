@@ -7,14 +7,13 @@ use quorate_core::types::NodeId;
 /// The constants of a search.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct World {
-    /// The voters of the beginning, with the ids from 1 on.
+    /// The number of initial voters. Their ids start at 1.
     pub nodes: u8,
-    /// Nodes with empty logs and the ids behind those of the voters. They wait to be added.
+    /// The number of spare nodes that may be added to the cluster. They have empty logs, and their ids follow those of the voters.
     pub spares: u8,
-    /// What operators may ask for.
+    /// The kinds of membership change that operators may request.
     pub changes: Changes,
-    /// Whether sent messages stay in flight for ever: a message may come never, at any time, and any number of times. Then one copy
-    /// of a message says all that two would.
+    /// Whether sent messages stay in flight for ever, so that each may arrive any number of times, or never. One copy of each is then enough.
     pub messages_stay: bool,
     /// Whether a message carries one entry at most.
     pub one_entry: bool,
@@ -23,7 +22,7 @@ pub struct World {
 }
 
 impl World {
-    /// This number of voters, with the ordinary faults only.
+    /// A cluster of `nodes` voters, with no spare nodes and all options off.
     pub const fn of_voters(nodes: u8) -> World {
         World {
             nodes,
@@ -35,17 +34,17 @@ impl World {
         }
     }
 
-    /// All nodes, those that wait to be added last.
+    /// The ids of all nodes: first the initial voters, then the spare nodes.
     pub fn ids(self) -> impl Iterator<Item = NodeId> {
         (1..=self.nodes + self.spares).map(|id| NodeId::new(u64::from(id)))
     }
 
-    /// The voters of the beginning.
+    /// The ids of the initial voters.
     pub fn voters(self) -> impl Iterator<Item = NodeId> {
         self.ids().take(usize::from(self.nodes))
     }
 
-    /// Which changes may be asked for where `members` are in force.
+    /// Fills `wishes` with the changes that an operator may request in the membership `members`.
     pub fn wishes(self, members: &Membership, wishes: &mut Vec<Wish>) {
         wishes.clear();
         let Changes { learner, voter, replace, promote, remove } = self.changes;
@@ -68,15 +67,15 @@ impl World {
 /// Which changes of the members operators may ask for.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Changes {
-    /// A new node that only learns.
+    /// Whether a new node may be added as a learner.
     pub learner: bool,
-    /// A new node that becomes a voter once it has caught up.
+    /// Whether a new node may be added that becomes a voter once it has caught up.
     pub voter: bool,
-    /// The same, in the place of another.
+    /// Whether a new node may replace a voter.
     pub replace: bool,
-    /// A learner that becomes a voter.
+    /// Whether a learner may be promoted to a voter.
     pub promote: bool,
-    /// A member that goes.
+    /// Whether a member may be removed.
     pub remove: bool,
 }
 
@@ -84,7 +83,7 @@ impl Changes {
     /// No operator asks for a change.
     pub const NONE: Changes =
         Changes { learner: false, voter: false, replace: false, promote: false, remove: false };
-    /// Any of them.
+    /// All kinds of membership change are allowed.
     pub const ALL: Changes =
         Changes { learner: true, voter: true, replace: true, promote: true, remove: true };
 
@@ -94,18 +93,18 @@ impl Changes {
     }
 }
 
-/// A change that is asked for. New nodes get the next id.
+/// A membership change that an operator requests. A new node gets the next id.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Wish {
-    /// A new node learns.
+    /// Adds a new node as a learner.
     Learner,
-    /// A new node learns, and becomes a voter.
+    /// Adds a new node, which becomes a voter once it has caught up.
     Voter,
-    /// A new node takes the place of this one.
+    /// Replaces the given voter by a new node.
     Replace(NodeId),
     /// This learner becomes a voter.
     Promote(NodeId),
-    /// This member goes.
+    /// Removes the given member.
     Remove(NodeId),
 }
 
@@ -127,7 +126,7 @@ impl Wish {
         }
     }
 
-    /// A number below 2^16.
+    /// Encodes the membership change as a number below 2^16.
     pub fn code(self) -> u32 {
         let (kind, node) = match self {
             Wish::Learner => (0, 0),
@@ -139,7 +138,7 @@ impl Wish {
         kind << 8 | u32::from(u8::try_from(node).expect("ids are small here"))
     }
 
-    /// The wish with this number.
+    /// Decodes a membership change from the result of `code`.
     pub fn of_code(code: u32) -> Wish {
         let [node, kind, ..] = code.to_le_bytes();
         let node = || NodeId::new(u64::from(node));

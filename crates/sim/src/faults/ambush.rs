@@ -1,10 +1,9 @@
-//! A fault that aims at the window of a lease (thesis 6.4.1): a leader that answers reads by its lease is cut off, the others elect one
-//! of them as soon as they may, something is written there, and the first one is asked for reads all the while. A lease that outlasts the
-//! promises it rests on, by a millisecond, shows an old state.
+//! An ambush is a fault that tests the end of a lease (thesis 6.4.1). A leader with a lease is isolated. The other nodes elect a new
+//! leader as early as possible and commit a write, while the old leader gets read requests. If its lease outlasts the voters' promises
+//! by a millisecond, it serves a stale read.
 //!
-//! What makes a lease too long, or a promise too short, are the traps: clocks that differ as much as the bound allows, wall clocks
-//! that are set, answers that come late, a leader that stands still, a voter that starts anew, and the leadership handed over in the middle.
-//! Each ambush lays some of them.
+//! Each ambush adds some traps: conditions that could make a lease too long or a promise too short. They include maximum clock drift,
+//! wall clock jumps, late responses, a paused leader, a restarted voter, and a leadership transfer.
 
 use std::collections::BTreeMap;
 
@@ -18,29 +17,29 @@ use crate::rng::Rng;
 use crate::scene::Scene;
 use crate::scouts::Scouts;
 
-/// What makes an ambush dangerous.
+/// A condition that could make an isolated leader's lease outlast the promises of its voters.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Trap {
-    /// Only a bare quorum hears the leader before it is cut off, until what all others promised is over. So each single promise decides;
-    /// also that of a node which promises nothing.
+    /// Before its isolation the leader reaches only a minimal quorum, until the promises of all other nodes have expired. So the lease
+    /// depends on every node of that quorum, which may include a node without leases.
     BareQuorum,
     /// The leader's monotonic clock is as slow, and those of the others as fast, as the bound on drift allows.
     ClocksApart,
-    /// The leader's ticks come slowly from the cut on, so that it leads on for long without a quorum.
+    /// The leader's ticks slow down when it is isolated, so it stays leader for a long time without a quorum.
     SlowTicks,
-    /// Answers reach the leader late, also after the cut.
+    /// Responses reach the leader late, some even after it is isolated.
     LateAnswers,
-    /// Wall clocks are set: the leader's back, or those of the others ahead.
+    /// The leader's wall clock jumps back, or the wall clocks of the other nodes jump forward.
     WallClocks,
-    /// The leader's process stands still from the cut on, and its ticks do, until another leads.
+    /// The leader's process and its ticks pause when it is isolated, for at least the duration of a promise.
     Pause,
-    /// One of those whose promises count dies at the cut, and starts at once.
+    /// A voter on whose promise the lease depends crashes when the leader is isolated, and restarts at once.
     Restart,
-    /// The leader has asked another to lead and has given that up; the word reaches it only now.
+    /// The leader starts a transfer and gives it up. Its `TimeoutNow` reaches the successor only when the leader is isolated.
     LateWord,
-    /// The leader hands over, and hears nothing from then on.
+    /// The leader starts a leadership transfer, and receives no messages from then on.
     Handover,
-    /// One node stays with the leader and asks it for reads.
+    /// One follower stays connected to the isolated leader and forwards reads to it.
     Companion,
 }
 
@@ -58,42 +57,42 @@ const TRAPS: [(Trap, u64, &str); 10] = [
     (Trap::Companion, 200, "ambush: a node stays with the leader"),
 ];
 
-/// What ambushes must have come to, over many runs.
+/// The names of the ambush counters that must be hit at least once over many runs.
 pub(crate) fn expected() -> impl Iterator<Item = &'static str> {
     TRAPS.iter().map(|(_, _, name)| *name).chain([ELECTED, WRITTEN])
 }
 
-/// An ambush that is under way.
+/// A fault in progress that isolates a leader with a lease and tests it for stale reads.
 #[derive(Debug)]
 pub(super) struct Ambush {
     rng: Rng,
     leader: NodeId,
-    /// The other nodes, members or not, but for the companion.
+    /// The nodes on the other side of the partition: all except the leader and `companion`.
     rest: Vec<NodeId>,
-    /// The node that stays with the leader.
+    /// The follower that stays connected to the isolated leader, if any.
     companion: Option<NodeId>,
-    /// The others whose promises count if it is a bare quorum.
+    /// The voters that form a minimal quorum together with the leader.
     bare: Vec<NodeId>,
-    /// The node that is asked to lead, by a late word or in the middle.
+    /// The target of the leadership transfer in the traps `LateWord` and `Handover`.
     successor: NodeId,
     traps: Vec<Trap>,
-    /// For how long a promise is kept, in microseconds of its own clock.
+    /// How long a voter keeps its promise, in microseconds on the voter's clock.
     promise_us: u64,
     /// When the leader is cut off.
     cut_us: u64,
     is_cut: bool,
     /// No node stands for election before this time.
     campaign_us: u64,
-    /// How many looks are left.
+    /// How many more times the isolated leader is probed with a read.
     looks_left: u64,
-    /// The rates of the clocks that ticks are made by, as they were.
+    /// The original rate of each node's tick clock, restored when the fault ends.
     clocks: Vec<(NodeId, u64)>,
     was_elected: bool,
     was_written: bool,
 }
 
 impl Ambush {
-    /// Chooses a leader with a lease, and prepares what leads to the cut. None if there is no such leader, or too few others.
+    /// Chooses a leader with a lease and schedules its isolation. `None` if there is no such leader, or too few other voters run.
     pub(super) fn begin(
         scene: &mut Scene,
         members: &mut BTreeMap<NodeId, Member>,
@@ -101,7 +100,7 @@ impl Ambush {
     ) -> Option<Ambush> {
         let (leader, mut voters) =
             members.values().find_map(|member| Some((member.node(), member.lease()?)))?;
-        // With fewer voters no node is elected without the leader; and a removed leader is no part of a quorum.
+        // With fewer than three voters, no node can be elected without the leader. A removed leader is not part of any quorum.
         if voters.len() < 3 || !voters.contains(&leader) {
             return None;
         }
@@ -133,7 +132,7 @@ impl Ambush {
         Some(ambush)
     }
 
-    /// Chooses the roles of the nodes.
+    /// Chooses the traps, the minimal quorum, the successor, and the follower that stays with the leader.
     fn cast(&mut self, scene: &mut Scene, mut voters: Vec<NodeId>, quorum: usize) {
         let leaves_quorum = voters.len() > quorum;
         for (trap, per_mille, name) in TRAPS {
@@ -160,7 +159,7 @@ impl Ambush {
         self.traps.contains(&trap)
     }
 
-    /// What happens before the leader is cut off, and for how long.
+    /// Sets up the conditions that precede the leader's isolation, and chooses the time of the isolation.
     fn prepare(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
         let (now_us, promise_us, leader) = (scene.now_us, self.promise_us, self.leader);
         let mut lasts_us = self.rng.below(promise_us / 2);
@@ -171,7 +170,7 @@ impl Ambush {
             }
         }
         if self.has(Trap::LateAnswers) {
-            // A leader that gets no answer for an election timeout gives up.
+            // A leader that gets no answer for an election timeout steps down.
             let extra_us = self.rng.between(promise_us / 8, promise_us * 3 / 4);
             self.rest.iter().for_each(|node| scene.network.slow(*node, leader, extra_us));
             lasts_us += extra_us;
@@ -186,7 +185,7 @@ impl Ambush {
             lasts_us += promise_us * 5 / 4;
         }
         if self.has(Trap::LateWord) {
-            // A leader gives up after an election timeout; then it takes up its lease with the next round.
+            // A leader gives up a transfer after an election timeout, and regains its lease with the next heartbeat round.
             let heartbeat_us = scene.profile.limits.heartbeat_ticks * TICK_US;
             let given_up_us = promise_us * 1000 / FAST_PER_MILLE + 2 * TICK_US;
             lasts_us = given_up_us + heartbeat_us / 2 + self.rng.below(heartbeat_us);
@@ -200,7 +199,7 @@ impl Ambush {
         self.cut_us = now_us + 1 + lasts_us;
     }
 
-    /// The cut comes, or a look at what came of it. False when it is over.
+    /// Isolates the leader on the first call, and probes it with a read on each call. Returns false when the fault is over.
     pub(super) fn go_on(
         &mut self,
         scene: &mut Scene,
@@ -240,7 +239,7 @@ impl Ambush {
         true
     }
 
-    /// The leader hears the others no more, nor they the leader.
+    /// Isolates the leader, and triggers the faults that were chosen for that moment.
     fn cut(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
         self.is_cut = true;
         let (now_us, leader) = (scene.now_us, self.leader);
@@ -258,7 +257,7 @@ impl Ambush {
             self.hand_over(scene, members);
         }
         if self.has(Trap::LateWord) || heard {
-            // A node that stands for election by itself does not follow any more, and ignores the request to lead.
+            // Delay the elections: a node that is already a candidate would ignore the leader's `TimeoutNow`.
             self.campaign_us = now_us + self.promise_us / 2;
         }
         if self.has(Trap::SlowTicks) {
@@ -284,7 +283,7 @@ impl Ambush {
         }
     }
 
-    /// One of the others stands for election, most often the one with the longest log. A candidate is left some time to win.
+    /// Starts an election among the nodes that have lost the leader, usually on the node with the longest log. A candidate gets some time to win.
     fn let_stand(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
         let longest = self.rest.iter().copied().max_by_key(|node| members[node].last_index());
         let any = self.rng.pick(&self.rest).copied();
@@ -315,7 +314,7 @@ impl Ambush {
         members.get_mut(&node).expect("it plays a part").set_clock(scene, now_us, per_mille);
     }
 
-    /// All hear each other again, and ticks come as before.
+    /// Ends the fault: restores all links and the original tick rates.
     fn end(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
         if self.was_elected {
             scene.count(ELECTED);
@@ -334,14 +333,14 @@ impl Ambush {
 const ELECTED: &str = "ambush: another was elected while the first one led";
 const WRITTEN: &str = "ambush: the first one was asked after a write of another";
 
-/// Into how many parts the time of a promise is divided by looks.
+/// How often the isolated leader is probed with a read during the time of one promise.
 const LOOKS_IN_PROMISE: u64 = 40;
-/// After how many looks an ambush is over, at the latest.
+/// The maximum number of reads with which an isolated leader is probed.
 const LOOKS_MAX: u64 = 120;
 
-/// Ticks at the slowest and the fastest, in thousandths of true time.
+/// The slowest and the fastest tick rate, in thousandths of true time.
 const SLOW_PER_MILLE: u64 = 500;
 const FAST_PER_MILLE: u64 = 1500;
 
-/// How far wall clocks are set: no further than a key is remembered.
+/// The largest jump of a wall clock when the leader is isolated, in milliseconds.
 const WALL_MS_MAX: u64 = 60_000;

@@ -1,12 +1,11 @@
-//! The classes of fault that happen at a point in time, by name. What lasts for a whole run (loss, delay, tiny limits) stands in
-//! the profile.
+//! The classes of fault that happen at a point in time. Conditions that last for a whole run (loss, delay, tiny limits) are in `profile.rs`.
 
 /// A class of scheduled fault.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Class {
-    /// One node loses its power, and what its disk had not synced.
+    /// One node loses power. Its unsynced data may be lost.
     PowerLoss,
-    /// One process dies; the operating system keeps what was written.
+    /// One process dies; the operating system keeps its unsynced writes.
     Kill,
     /// A node is down for more than five election timeouts.
     Absence,
@@ -26,15 +25,15 @@ pub enum Class {
     IsolationOfLeader,
     /// One directed link is cut.
     OneWayCut,
-    /// The leader sends and is not heard, or hears and cannot send.
+    /// Either all messages from the leader or all messages to the leader are lost.
     OneWayIsolationOfLeader,
-    /// The leader is not heard, and answers to what it said before reach it late, while another one may lead by then.
+    /// Responses reach the leader late, when another node may already be the leader.
     LateAnswers,
-    /// The leader is cut off with many proposals that only its log holds, while the others commit fewer, and cut their logs behind snapshots.
+    /// The leader is isolated and appends many entries, while the other nodes commit fewer entries and compact their logs.
     ForeignLog,
-    /// Two groups that are joined by one node alone.
+    /// The nodes are split into two groups, and only one node is connected to both.
     Bridge,
-    /// All hear one node that does not lead, and no other node: the leader has lost its quorum and does not know which node has one.
+    /// Only the links to and from one follower work. The leader loses its quorum, and does not know which node has one.
     QuorumLoss,
     /// Each node hears only its two neighbours in a chain.
     Chain,
@@ -42,7 +41,7 @@ pub enum Class {
     Constrained,
     /// One directed link is slow.
     SlowLink,
-    /// Connections break and are made anew: messages under way are lost, a suffix of what was sent.
+    /// The connections of one node are reset: the messages in flight are lost.
     Reset,
     /// One kind of message does not pass.
     KindLost,
@@ -50,9 +49,9 @@ pub enum Class {
     LargeLost,
     /// Large messages of the leader do not pass; all others do.
     LargeLostOfLeader,
-    /// One process stops for a while, and finds its inbox full when it goes on.
+    /// One process stops for a while, and finds its inbox full when it resumes.
     Pause,
-    /// One machine sleeps for a while: the process stops and its ticks stand still, while its monotonic clock goes on.
+    /// One machine sleeps for a while: the process stops and its ticks stand still, while its monotonic clock keeps running.
     Suspend,
     /// One disk stops for a while.
     DiskStall,
@@ -66,13 +65,13 @@ pub enum Class {
     ClockRate,
     /// A clock stands still for a while.
     ClockFreeze,
-    /// One node stands for election out of turn.
+    /// One node stands for election without waiting for its timeout.
     Campaign,
     /// A write fails; some of its sectors are written.
     WriteError,
     /// A sync fails, and the system calls its pages clean: reads show the new bytes, the disk has the old ones.
     SyncError,
-    /// No space is left for a while.
+    /// One disk is full for a while.
     DiskFull,
     /// A read fails.
     ReadError,
@@ -80,21 +79,21 @@ pub enum Class {
     ShortWrite,
     /// The file system allows no change for a while.
     ReadOnly,
-    /// A bit changes where it lies.
+    /// One stored bit on a disk is flipped.
     BitRot,
-    /// A write goes to the wrong place of its file.
+    /// A write goes to the wrong offset in its file.
     Misdirect,
-    /// A read gives what stands in another place of its file.
+    /// A read returns the bytes from another offset in the file.
     MisdirectedRead,
-    /// A sync succeeds and has done nothing.
+    /// A sync reports success, but makes nothing durable.
     LostWrite,
     /// All that a node ever stored is deleted.
     Wipe,
-    /// An operator wants another leader, one by name or any.
+    /// An operator requests a leadership transfer, to a named node or to any node.
     Transfer,
     /// An operator changes the members: a new node, a promotion, a removal.
     Members,
-    /// Some nodes lose their power, and their disks entries or a snapshot, of each of which an intact copy is left elsewhere.
+    /// Some nodes lose power, and entries or a snapshot on their disks are damaged. Another node always keeps an intact copy.
     Losses,
     /// One node is put back to an older copy of its disk, as after a restored snapshot of a virtual machine.
     OlderCopy,
@@ -102,7 +101,7 @@ pub enum Class {
     SecondProcess,
     /// A leader with a lease is cut off while it is asked for reads, and the others elect one of them as soon as they may.
     Ambush,
-    /// One member sends what no correct node would.
+    /// Forged messages, which no correct node would send, are sent in the name of one member.
     Hostile,
 }
 
@@ -161,7 +160,7 @@ pub const CLASSES: [Class; 50] = [
 ];
 
 impl Class {
-    /// The name under which hits are counted.
+    /// The name of the counter for this class of fault.
     pub fn name(self) -> &'static str {
         match self {
             Class::PowerLoss => "power loss",
@@ -217,8 +216,8 @@ impl Class {
         }
     }
 
-    /// Whether it damages what a disk has confirmed, or gives back something else. Such faults strike fewer nodes than half, so that each committed entry keeps an
-    /// intact copy on some node of every quorum of the others.
+    /// Whether the fault destroys synced data or makes a read return wrong data. Such faults hit fewer than half of the nodes, so each
+    /// committed entry keeps an intact copy.
     pub fn damages(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! Hostile messages of one member (Q07). Its process works as it should, and beside it an attacker speaks in its name.
+//! Hostile messages (Q07): an attacker forges messages in the name of one member, whose own process works correctly.
 //!
 //! Each message claims something that the receiver can always refute, or something that does no lasting harm. Votes,
 //! acknowledgements and entries that only look right are left out: Raft believes them.
@@ -27,7 +27,7 @@ use crate::rng::Rng;
 use crate::running::MADE_UP_ROUND;
 use crate::scene::Scene;
 
-/// Sends a burst of hostile messages to all others. One member is hostile in a run: the first for which this is asked.
+/// Sends a burst of forged messages from the hostile member to all other nodes. The first call in a run chooses the hostile member.
 pub(crate) fn speak(
     scene: &mut Scene,
     members: &BTreeMap<NodeId, Member>,
@@ -56,7 +56,7 @@ pub(crate) fn speak(
     !others.is_empty()
 }
 
-/// A claim about a receiver in this state.
+/// A random forged message for a receiver with the given `status`.
 fn lie(rng: &mut Rng, from: NodeId, status: &Status) -> PeerMessage {
     let ticket = Ticket(rng.next_u64());
     let last = status.last;
@@ -65,7 +65,7 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status) -> PeerMessage {
     match rng.below(17) {
         0..4 => raft(from, status, status.term.0, leaders_lie(rng, last)),
         4 => raft(from, status, (1 << 61) + 1 + rng.below(1 << 61), any(rng, last)),
-        // To raise the term is all that this does: no log is as old as the candidate's.
+        // This request only raises the receiver's term: the candidate claims an empty log, so it cannot win.
         5 => {
             let request = Message::VoteRequest { last: EntryId::ZERO, ground: Ground::Operator };
             raft(from, status, status.term.0 + 1 + rng.below(1 << 30), request)
@@ -73,7 +73,7 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status) -> PeerMessage {
         6 => raft(from, status, status.term.0, Message::AppendResponse { matched: Index(1 << 61) }),
         7 => raft(from, status, status.term.0, answer(MADE_UP_ROUND)),
         8 | 9 => PeerMessage::Forward { proposals: vec![(ticket, internal_command(rng), rng.chance(500))] },
-        // A node that believes it takes its own data folder for an older copy, and gives no votes.
+        // A node that believed this heartbeat would treat its own data folder as an older copy, and stop voting.
         16 => {
             let (held, seal) = (EntryId::new(status.term.0 + 1, last.index.0 + 1), rng.next_u64());
             let (commit, round) = (Index(0), 1);
@@ -111,7 +111,7 @@ fn raft(from: NodeId, status: &Status, term: u64, message: Message) -> PeerMessa
     PeerMessage::Raft(Envelope { from, to: status.node, term: Term(term), message })
 }
 
-/// What a leader never sends: entries whose places, terms or times fall, behind an entry that may well be there.
+/// An append that no correct leader sends: `prev` matches the receiver's log, but the indices, terms or timestamps are out of order.
 fn leaders_lie(rng: &mut Rng, last: EntryId) -> Message {
     let at = |term: u64, index: u64, timestamp_ms| Entry {
         id: EntryId::new(term, index),
@@ -128,7 +128,7 @@ fn leaders_lie(rng: &mut Rng, last: EntryId) -> Message {
     Message::AppendRequest { prev: last, entries, commit: Index(next) }
 }
 
-/// A message of any kind, for a term that is refused.
+/// A random Raft message. The caller sends it with a term so high that the receiver refuses it.
 fn any(rng: &mut Rng, last: EntryId) -> Message {
     match rng.below(8) {
         0 => Message::Heartbeat {

@@ -1,6 +1,5 @@
-//! What disks lose of logs and snapshots that others still have: bits, whole sectors, writes that landed elsewhere, on any number of nodes
-//! at once. One rule limits it: each entry that is on any disk keeps an intact copy, and so does each state. Then all must come back,
-//! independent of the node that lost it. The table of damage tests losses without this limit (`damage_table.rs`).
+//! Damages logs and snapshots on any number of nodes at once, by flipped bits, lost sectors and misdirected writes. Every entry and
+//! every state keeps an intact copy on some node, so all nodes must recover. `damage_table.rs` tests damage without this limit.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +16,7 @@ use crate::scene::Scene;
 use crate::store;
 
 impl Faults {
-    /// Some nodes lose their power, and their disks lose something. True if any did.
+    /// Cuts the power of some nodes and damages entries or a snapshot on their disks. Returns true if any data was damaged.
     pub(super) fn lose(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) -> bool {
         let early = scene.now_us < scene.profile.faults.damage_from_us;
         let sound = members.values().all(|member| member.store() == Store::Sound && !member.is_retired());
@@ -60,7 +59,7 @@ impl Faults {
             let rot = *self.rng.pick(&ROTS).expect("there are ways");
             let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
             let Some(name) = rot.strike(&changed, id, &mut self.rng) else { continue };
-            // What one sector holds may be more than this entry, or what cannot be told from a torn tail: then it does not strike.
+            // A damaged sector may hold more than this entry, or look like a torn tail. Skip the damage unless the log can identify all lost entries.
             let Some(after) = look(scene, member, &changed) else { continue };
             let is_told = after.last == found.last
                 && after.hard_state == found.hard_state
@@ -81,7 +80,7 @@ impl Faults {
         found.damaged.len()
     }
 
-    /// One disk loses its newest snapshot. Nothing else is lost, so every other node can give a state.
+    /// Damages the newest snapshot of one node. Nothing else is damaged, so any other node can supply a snapshot.
     fn lose_snapshot(
         &mut self,
         scene: &Scene,
@@ -114,7 +113,7 @@ impl Faults {
 /// How many intact copies there are of each entry.
 struct Copies {
     logs: BTreeMap<EntryId, usize>,
-    /// How many nodes hold in a snapshot what their logs no longer do: the ends of their logs' beginnings.
+    /// The last compacted index of each node. The node's snapshot counts as a copy of all entries up to that index.
     bases: Vec<Index>,
 }
 
@@ -146,7 +145,7 @@ impl Copies {
     }
 }
 
-/// What a start would find on this disk of a node if the power went now and nothing that is not synced lasted.
+/// The state that the node would recover from `disk` after a power loss that drops all unsynced data.
 fn look(scene: &Scene, member: &Member, disk: &SimDisk) -> Option<Stored> {
     let fork = disk.fork(Rng::new(1));
     fork.heal();

@@ -1,4 +1,4 @@
-//! The nodes of a golden script: a core, a log over a simulated disk, and what a reader wants to know of both.
+//! The nodes of a golden script: each has a Raft core and a log on a simulated disk. This file also produces the script's output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::store;
 /// The nodes, the network between them, and their output.
 pub(super) struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
-    /// The initial voters, and the settings of all.
+    /// The initial voters.
     voters: Vec<NodeId>,
     config: Option<Config>,
     pub(super) network: Network,
@@ -34,7 +34,7 @@ pub(super) struct Cluster {
     pub(super) checks: Checks,
     /// The length of a log segment.
     pub(super) segment_bytes: u64,
-    /// The priorities of nodes that have not the highest.
+    /// The election priorities that the script has set. All other nodes have the highest priority.
     pub(super) priorities: BTreeMap<NodeId, u8>,
     /// The node that has no leases, where the others do.
     pub(super) without_lease: Option<NodeId>,
@@ -48,17 +48,17 @@ pub(super) struct Node {
     config: Config,
     pub(super) running: Option<Running>,
     stalled: bool,
-    /// What its wall clock showed at the beginning, in milliseconds since 1970.
+    /// The time on the node's wall clock at the start of the script, in milliseconds since 1970.
     wall_ms: u64,
-    /// Its monotonic clock, which also goes on while the node is down.
+    /// The node's monotonic clock, which keeps running while the node is down.
     clock_us: u64,
-    /// The file that was damaged last, as it was before.
+    /// The name and the original bytes of the file that was damaged last.
     pub(super) intact: Option<(String, Vec<u8>)>,
-    /// A copy of the disk.
+    /// The copy of the disk that the script command `image` saved for `rollback`.
     pub(super) copy: Option<SimDisk>,
-    /// What happened since the last line.
+    /// The node's events since its last line of output.
     notes: Vec<String>,
-    /// The last line.
+    /// The status line that was last printed for the node.
     line: String,
 }
 
@@ -151,7 +151,7 @@ impl Cluster {
         self.nodes.insert(node, state);
     }
 
-    /// From their next start on, the nodes wait for so many ticks before they vote.
+    /// From their next start on, the nodes wait for `ticks` ticks before they vote.
     pub(super) fn greet_for(&mut self, ticks: u64) {
         self.nodes.values_mut().for_each(|node| node.config.greeting_ticks = ticks);
     }
@@ -182,26 +182,26 @@ impl Cluster {
         Ok(())
     }
 
-    /// The next ticket.
+    /// Returns a new ticket for a request.
     pub(super) fn next_ticket(&mut self) -> u64 {
         self.tickets += 1;
         self.tickets
     }
 
-    /// The wall clock of a node, which moves with each turn of any.
+    /// Reads the wall clock of a node. It advances by one millisecond with each turn of any node.
     pub(super) fn wall_ms(&mut self, id: NodeId) -> Result<u64, String> {
         let shows = self.node(id)?.wall_ms.saturating_add(self.turns);
         self.checks.on_wall(id, shows);
         Ok(shows)
     }
 
-    /// The wall clock of a node jumps: it would have shown this at the beginning.
+    /// Makes a node's wall clock jump, as if it had shown `wall_ms` at the start of the script.
     pub(super) fn set_wall(&mut self, id: NodeId, wall_ms: u64) -> Result<(), String> {
         self.node(id)?.wall_ms = wall_ms;
         Ok(())
     }
 
-    /// How far the time of the last entry that a node has applied is from the true time, which no clock need show.
+    /// Reports how far the timestamp of a node's last applied entry is from the true time.
     pub(super) fn log_time(&mut self, id: NodeId) -> Result<(), String> {
         let true_ms = WALL_START_MS + self.turns;
         let applied_ms = self.running_node(id)?.applied.timestamp_ms;
@@ -215,7 +215,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives inputs to a node and carries out all that comes of them, its own disk's answers included.
+    /// Gives inputs to a node and executes all resulting effects, including those that follow from its completed writes.
     pub(super) fn turn(&mut self, id: NodeId, inputs: Vec<Input>) -> Result<(), String> {
         let monotonic_us = self.node(id)?.clock_us;
         let running = self.node(id)?.running.as_mut().ok_or("the node is down")?;
@@ -309,11 +309,11 @@ impl Cluster {
         if through <= running.applied.last.index {
             return Ok(());
         }
-        // A snapshot that was installed takes the place of what it covers.
+        // If a snapshot was installed, restore it instead of applying the entries that it covers.
         let (restored, base) = (running.raft.snapshot(), running.raft.base());
         if restored.index > running.applied.last.index && restored == base {
             if through < restored.index {
-                // It is not in use before its write is durable.
+                // The snapshot is not used until its install is durable.
                 return Ok(());
             }
             let found =
@@ -341,7 +341,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The disk of a node writes what waits, without a sync.
+    /// Writes a node's queued writes to its log, without a sync.
     pub(super) fn write(&mut self, id: NodeId) -> Result<(), String> {
         let running = self.running_node(id)?;
         let batch: Vec<Write> = running.waiting.drain(..).collect();
@@ -364,7 +364,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The disk of a node syncs its writes: the messages behind it leave, and the core is told.
+    /// Syncs a node's log, notifies the core, and sends the messages that waited for the sync.
     pub(super) fn fsync(&mut self, id: NodeId) -> Result<(), String> {
         let running = self.running_node(id)?;
         let written = std::mem::take(&mut running.written);
@@ -381,13 +381,13 @@ impl Cluster {
         if self.node(id)?.stalled { self.turn(id, Vec::new()) } else { Ok(()) }
     }
 
-    /// The disk of a node has no room for anything new, or has again.
+    /// Makes a node's disk full, or gives it free space again.
     pub(super) fn set_full(&mut self, id: NodeId, full: bool) -> Result<(), String> {
         self.node(id)?.disk.set_rate(Fault::Full, if full { 1000 } else { 0 });
         Ok(())
     }
 
-    /// From now on the disk of a node does only what the script says.
+    /// From now on a node's disk writes and syncs only on explicit commands of the script.
     pub(super) fn stall(&mut self, id: NodeId) -> Result<(), String> {
         self.node(id)?.stalled = true;
         Ok(())
@@ -440,7 +440,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Delivers until nothing is under way.
+    /// Delivers messages until none is in flight.
     pub(super) fn settle(&mut self) -> Result<(), String> {
         for _ in 0..DELIVERIES_MAX {
             let Some(flying) = self.wire.next() else { return Ok(()) };
@@ -461,14 +461,14 @@ impl Cluster {
         self.turn(flying.to, vec![Input::Received(envelope)])
     }
 
-    /// Fails unless `words` stand in the line of a node.
+    /// Fails unless the node's status line contains `words`.
     pub(super) fn expect(&mut self, id: NodeId, words: &str) -> Result<(), String> {
         let line = self.node(id)?.status();
         let padded = format!(" {} ", line.split_whitespace().collect::<Vec<_>>().join(" "));
         if padded.contains(&format!(" {words} ")) { Ok(()) } else { Err(line) }
     }
 
-    /// The lines of the nodes that changed since the last time, with what happened to each.
+    /// The output since the last call: the status line and the events of each node that changed.
     pub(super) fn take_output(&mut self) -> String {
         let mut out = std::mem::take(&mut self.out);
         for node in self.nodes.values_mut() {
@@ -483,7 +483,7 @@ impl Cluster {
         out
     }
 
-    /// Drops what happened so far: the beginning of a script shows only where it leads.
+    /// Drops the events recorded so far, so that the setup of a script prints only the resulting state.
     pub(super) fn forget_notes(&mut self) {
         for node in self.nodes.values_mut() {
             node.notes.clear();
@@ -585,7 +585,7 @@ fn describe_members(members: &Membership) -> String {
     text
 }
 
-/// How a request of an operator to `leader` has ended. A change never adds the leader.
+/// Formats the result of an operator's request to `leader`. A result that names the leader comes from a transfer, as no change adds the leader.
 fn describe_end(leader: NodeId, end: &ClusterEnd) -> String {
     match end {
         ClusterEnd::Done { node } if *node == Some(leader) => format!("{leader} leads already"),
@@ -605,5 +605,5 @@ pub(super) fn broken(result: Result<(), Violation>) -> Result<(), String> {
 /// The length of a log segment.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// A script that needs more is a live-lock.
+/// The maximum number of messages that `settle` delivers. More messages indicate a livelock.
 const DELIVERIES_MAX: u64 = 10_000;

@@ -1,4 +1,4 @@
-//! The words of a golden script, and what each does.
+//! Parses and executes the commands of a golden script.
 
 use bytes::Bytes;
 use quorate_core::config::Config;
@@ -10,10 +10,10 @@ use super::cluster::Cluster;
 use super::wire::{Filter, Treatment};
 use crate::member::WALL_START_MS;
 
-/// Carries out one line.
+/// Executes one line of a golden script.
 ///
 /// # Errors
-/// When the line makes no sense, an expectation fails, or a rule was broken.
+/// When the line is invalid, an expectation fails, or a rule was broken.
 pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (verb, rest) = words.split_first().ok_or("an empty line")?;
@@ -85,7 +85,7 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
     }
 }
 
-/// Commands for members and leaders.
+/// Executes the script commands for membership changes and leadership transfers.
 fn steer(cluster: &mut Cluster, verb: &str, words: &[&str]) -> Result<(), String> {
     match (verb, words) {
         ("join", [name]) => cluster.join(node(name)?),
@@ -128,7 +128,7 @@ fn ask(cluster: &mut Cluster, at: NodeId, change: Change) -> Result<(), String> 
 }
 
 fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), String> {
-    // Most scripts tell of votes, and are clearer where a refusal is a refusal.
+    // Donation is off by default: most scripts are about votes, and are clearer if a voter simply refuses.
     let plain = Config { donation: false, ..Config::new(NodeId::new(1)) };
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
     let (mut leader, mut drift, mut greeting) = (None, None, 0);
@@ -164,7 +164,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     cluster.start(number(count)?, &config)?;
     if let Some(leader) = leader {
         for node in cluster.nodes() {
-            // A node that may have given a promise before its start does not vote.
+            // Let an election timeout pass: with leases, a newly started node does not vote, because it may have given a promise before its start.
             cluster.pass_time(node, config.election_timeout_ticks * TICK_US)?;
         }
         cluster.turn(leader, vec![Input::Campaign])?;
@@ -191,7 +191,7 @@ fn propose(cluster: &mut Cluster, node: NodeId, commands: Vec<String>) -> Result
     cluster.turn(node, inputs)
 }
 
-/// A wall clock is wrong by so much from now on.
+/// Sets a node's wall clock `seconds` ahead of or behind the true time.
 fn set_wall(cluster: &mut Cluster, node: NodeId, way: &str, seconds: u64) -> Result<(), String> {
     let by_ms = seconds.saturating_mul(1000);
     match way {

@@ -1,4 +1,4 @@
-//! Damaged disks of a golden script: what a node has lost while it was down is found by the log that ships.
+//! The commands of golden scripts that damage or replace the disk of a stopped node. The production log detects damage at the restart.
 
 use quorate_core::types::{EntryId, NodeId};
 use quorate_log::SnapshotFile;
@@ -9,7 +9,7 @@ use crate::rot::{self, Rot};
 use crate::store;
 
 impl Cluster {
-    /// A bit of an entry's record changes.
+    /// Flips one bit in the record of an entry on a node's disk.
     pub(super) fn damage_entry(&mut self, id: NodeId, entry: EntryId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
         let file = rot::file_of(&node.disk, entry).ok_or("the disk does not hold the entry")?;
@@ -18,7 +18,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A bit of the newest snapshot changes.
+    /// Flips one bit in a node's newest snapshot.
     pub(super) fn damage_snapshot(&mut self, id: NodeId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
         let newest =
@@ -50,7 +50,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The copy takes the place of the disk.
+    /// Replaces a node's disk by the copy that `copy_disk` saved.
     pub(super) fn put_back(&mut self, id: NodeId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
         node.disk = node.copy.take().ok_or("there is no copy of its disk")?;

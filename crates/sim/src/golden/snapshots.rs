@@ -1,5 +1,5 @@
-//! The snapshots of a golden script: taken, fetched and installed when the script says so. The state in them is empty; the files, the log and
-//! the protocol are what ships.
+//! The snapshots of a golden script: taken, fetched and installed when the script says so. The state in them is empty; the files, the
+//! log and the protocol use the production code.
 
 use quorate_core::level::Level;
 use quorate_core::ready::Input;
@@ -11,7 +11,7 @@ use super::cluster::{Applied, Cluster, broken};
 use crate::store;
 
 impl Cluster {
-    /// A node takes a snapshot of all that it has applied, and lets its log go of what that covers.
+    /// A node takes a snapshot at its applied index and compacts its log.
     pub(super) fn take_snapshot(&mut self, id: NodeId) -> Result<(), String> {
         let disk = self.node(id)?.disk.clone();
         let running = self.running_node(id)?;
@@ -35,7 +35,7 @@ impl Cluster {
         self.turn(id, vec![Input::SnapshotTaken { last }, Input::Compacted { base }])
     }
 
-    /// A node gets the newest snapshot of another one, whole.
+    /// Transfers the whole newest snapshot of the node `from` to the node `id`.
     pub(super) fn fetch_snapshot(&mut self, id: NodeId, from: NodeId) -> Result<(), String> {
         let source = SnapshotFile::newest(&self.node(from)?.disk, &store::SNAPSHOTS).map_err(words)?;
         let source = source.ok_or("there is no snapshot")?;

@@ -24,7 +24,7 @@ pub(super) struct Flying {
     bytes: Bytes,
 }
 
-/// Which messages: by kind (`any`: all) and link (none: all).
+/// Selects messages by kind (`any`: all kinds) and by link (`None`: all links).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Filter {
     pub(super) kind: String,
@@ -37,7 +37,7 @@ struct Rule {
     treatment: Treatment,
 }
 
-/// What becomes of a message.
+/// What a script does with the messages that match a filter.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) enum Treatment {
     Drop,
@@ -62,7 +62,7 @@ impl Flying {
 }
 
 impl Wire {
-    /// Takes a message from its sender.
+    /// Encodes a message and puts it in flight. The first matching rule may drop, hold or duplicate it.
     pub(super) fn send(&mut self, envelope: &Envelope) {
         let mut bytes = BytesMut::new();
         envelope.encode(&mut bytes);
@@ -93,7 +93,7 @@ impl Wire {
         self.flying.pop_front()
     }
 
-    /// All messages under way that match; the others stay.
+    /// Removes and returns the messages in flight that match `filter`.
     pub(super) fn take(&mut self, filter: &Filter) -> Vec<Flying> {
         let (taken, stay): (Vec<Flying>, Vec<Flying>) =
             self.flying.drain(..).partition(|flying| filter.matches(flying));
@@ -101,17 +101,17 @@ impl Wire {
         taken
     }
 
-    /// Loses all that is under way.
+    /// Drops all messages in flight.
     pub(super) fn lose(&mut self) {
         self.flying.clear();
     }
 
-    /// Treats such messages so from now on.
+    /// Applies `treatment` to all future messages that match `filter`.
     pub(super) fn treat(&mut self, filter: Filter, treatment: Treatment) {
         self.rules.push(Rule { filter, treatment });
     }
 
-    /// Treats no message specially any more.
+    /// Removes all rules that drop, hold or duplicate messages.
     pub(super) fn pass(&mut self) {
         self.rules.clear();
     }
@@ -152,7 +152,7 @@ pub fn describe(envelope: &Envelope) -> String {
     line.trim_end().to_owned()
 }
 
-/// What a message says beside its kind, with its entries in the caller's words.
+/// Formats the fields of a message as text. `entries_in_words` formats its entries.
 pub fn details(message: &Message, entries_in_words: impl Fn(&[Entry]) -> String) -> String {
     match message {
         Message::VoteRequest { last, ground: Ground::Operator | Ground::Leader { .. } } => {
@@ -205,7 +205,7 @@ fn describe_ids(ids: &[EntryId]) -> String {
     }
 }
 
-/// Entries in one line; of many only the first and the last.
+/// Formats entries as one line. A long list shows only its first and last entry.
 pub fn describe_entries(entries: &[Entry]) -> String {
     match entries {
         [first, .., last] if entries.len() > ENTRIES_SHOWN => {
@@ -215,7 +215,7 @@ pub fn describe_entries(entries: &[Entry]) -> String {
     }
 }
 
-/// More entries than this are shown by the first and the last.
+/// The longest list of entries that is printed in full. A longer list shows only its first and last entry.
 const ENTRIES_SHOWN: usize = 4;
 
 fn describe_entry(entry: &Entry) -> String {

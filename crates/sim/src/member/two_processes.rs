@@ -1,9 +1,9 @@
 //! Two processes of one node: one runs on the data folder, and a newer one starts on a copy of it.
 //!
-//! The model: each peer has one connection with this node, which carries the messages in both directions. It leads to the process that the
-//! peer has accepted last. The other process finds its connection closed, connects again, and hears that the peer knows a newer start
-//! (`crates/transport/src/listener.rs`). Cuts of the network meet both processes. Besides, some peers are out of reach of the newer process
-//! for a while, and the older one may stand still. Clients ask both.
+//! The model: each peer has one connection with this node, which carries the messages in both directions. It leads to the process that
+//! the peer has accepted last. The other process finds its connection closed, connects again, and hears that the peer knows a newer
+//! start (`crates/transport/src/listener.rs`). Cuts of the network affect both processes. Besides, some peers are out of reach of the
+//! newer process for a while, and the older one may be paused. Clients send requests to both.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::rng::Rng;
 use crate::scene::Scene;
 
 impl Member {
-    /// A newer process starts on the copy of the disk, and the older one goes on.
+    /// Starts a second process of the node on the copy of its disk, while the older process keeps running.
     ///
     /// # Errors
     /// When the copy does not open.
@@ -60,7 +60,7 @@ impl Member {
         self.start(scene)
     }
 
-    /// The process of this life, if it runs.
+    /// The node's process (older or newer) that `life` identifies, if it runs.
     pub(crate) fn process(&mut self, life: Life) -> Option<&mut Member> {
         if self.lives(life) {
             return Some(self);
@@ -83,7 +83,7 @@ impl Member {
         self
     }
 
-    /// `peer` has accepted this life of the node. If it was connected with the other process, that one connects again.
+    /// Records that `peer` has accepted the process `life`. If the peer was connected with the node's other process, that process reconnects.
     pub(crate) fn on_accepted(&self, scene: &mut Scene, life: Life, peer: NodeId) {
         let Some(links) = scene.doubles.0.get_mut(&self.node) else { return };
         let is_newer = life.number >= links.newer_from;
@@ -97,7 +97,7 @@ impl Member {
         }
     }
 
-    /// The older process does its work, if this is its life.
+    /// Runs `work` on the older process if `life` identifies that process. Otherwise returns `work` to the caller.
     pub(super) fn on_work_of_older(
         &mut self,
         scene: &mut Scene,
@@ -129,7 +129,7 @@ impl Member {
         } else if scene.doubles.0.contains_key(&node) {
             scene.count("older of two processes stopped");
         } else {
-            // Both had reached the peers at the same moment. An operator starts one of them again.
+            // Both processes reached the peers at the same moment, and both have stopped. An operator restarts one of them.
             scene.count("both of two processes stopped");
             scene.after(STOPPED_PAUSE_US, Event::Restart(node));
         }
@@ -142,7 +142,7 @@ impl Member {
         }
     }
 
-    /// One of two processes is left.
+    /// Records that the node has a single process again.
     fn end_double(&self, scene: &mut Scene) {
         scene.doubles.0.remove(&self.node);
         scene.checks.on_other_ended(self.node);

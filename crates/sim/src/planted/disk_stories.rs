@@ -1,5 +1,5 @@
-//! Stories of broken disks, each with the one end that it may have. The simulator's runs break disks by chance; here each kind of
-//! damage is made on purpose, so that a planted bug is met at once.
+//! Scenarios (stories) with damaged disks, each with one correct result. Simulator runs damage disks at random; these scenarios cause
+//! each kind of damage on purpose, so they detect a planted bug at once.
 
 use std::io::{Read, Write};
 use std::panic::catch_unwind;
@@ -16,7 +16,7 @@ use quorate_log::{
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
 
-/// A story by its name; whether it ends as it must.
+/// A disk scenario: its name, and a function that returns true if the scenario passes.
 type Story = (&'static str, fn() -> bool);
 
 const STORIES: &[Story] = &[
@@ -29,7 +29,7 @@ const STORIES: &[Story] = &[
     ("an install that is interrupted leaves the old log or the new one", an_install_is_all_or_nothing),
 ];
 
-/// The stories that do not end as they must. A panic is no end either.
+/// The names of the disk scenarios that fail or panic.
 pub(super) fn broken() -> impl Iterator<Item = &'static str> {
     STORIES.iter().filter(|(_, story)| !catch_unwind(story).unwrap_or(false)).map(|(name, _)| *name)
 }
@@ -37,7 +37,7 @@ pub(super) fn broken() -> impl Iterator<Item = &'static str> {
 fn a_failed_sync_is_final() -> bool {
     let disk = SimDisk::new(Rng::new(1));
     let mut log = open(&disk).expect("an empty disk takes a log");
-    // Before its first write the log removes what says how it was stopped: that is a sync of its own.
+    // Write once before the fault: the first write removes the log's shutdown marker, which takes an extra sync.
     persist(&mut log, 1, &[entry(2)]).expect("the disk is sound");
     disk.inject(Fault::SyncError, 0);
     let first = persist(&mut log, 2, &[entry(3)]);
@@ -53,7 +53,7 @@ fn damage_is_named() -> bool {
 
 fn damage_is_named_again() -> bool {
     let disk = filled();
-    // The last two batches lose their starts. Only the last one can be a torn tail: its footer says that the other was durable.
+    // Zero the first sector of the last two batches. Only the last batch can be a torn tail: its footer proves that the other was durable.
     change(&disk, |bytes, start, _| {
         bytes[start - 2 * SECTOR..start - SECTOR].fill(0);
         bytes[start..start + SECTOR].fill(0);
@@ -146,7 +146,7 @@ fn holds_snapshot(disk: &SimDisk) -> bool {
     newest.is_some_and(|newest| newest.into_reader().read_to_end(&mut state).is_ok())
 }
 
-/// A disk with a log of two batches behind its first entry, all of it durable.
+/// A disk with a log of two batches after its first entry, all of it durable.
 fn filled() -> SimDisk {
     let disk = SimDisk::new(Rng::new(1));
     let mut log = open(&disk).expect("an empty disk takes a log");
@@ -154,17 +154,17 @@ fn filled() -> SimDisk {
     persist(&mut log, 2, &[entry(3)]).expect("the disk is sound");
     drop(log);
     disk.crash_losing_all();
-    // Behind a full segment damage is named by other rules, and the stories would show nothing of those at the end of a log.
+    // The scenarios test damage at the end of the log. With a second segment, other rules would detect damage in the first.
     assert!(disk.contents(SECOND_SEGMENT).is_none(), "all of it stands in the first segment");
     disk
 }
 
-/// Changes the segment; the change is told where its last batch begins and ends.
+/// Modifies the log's first segment. The closure gets its bytes, and the start and end offsets of the last batch.
 fn change(disk: &SimDisk, change: impl FnOnce(&mut [u8], usize, usize)) {
     let mut bytes = disk.contents(SEGMENT).expect("the log has a segment");
     let used = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0));
     let end = (used.expect("the segment is not empty") + 1) * SECTOR;
-    // A batch of one small entry is a sector of records and a sector that ends it.
+    // A batch of one small entry takes two sectors: the records and the footer.
     change(&mut bytes, end - 2 * SECTOR, end);
     disk.plant(SEGMENT, &bytes);
 }
@@ -175,7 +175,7 @@ fn open(disk: &SimDisk) -> Result<Log<SimDisk>, LogError> {
     Ok(Log::open(DataDir::open(disk.clone())?, options)?.0)
 }
 
-/// As a node opens it: what was lost may come back from peers.
+/// Opens the log as a node does: damaged entries are tolerated, because peers can repair them.
 fn open_damaged(disk: &SimDisk) -> Result<Log<SimDisk>, LogError> {
     let options =
         LogOptions { segment_bytes: 16 << 10, opens_damaged: true, ..LogOptions::new(CLUSTER, None) };
@@ -198,14 +198,14 @@ fn entry(index: u64) -> Entry {
     Entry { id: EntryId::new(1, index), timestamp_ms: index, uptime_ms: 0, payload }
 }
 
-/// The cluster of these stories.
+/// The cluster id in all disk scenarios.
 const CLUSTER: ClusterId = ClusterId(*b"broken disk tale");
 const SNAPSHOTS: SnapshotOptions =
     SnapshotOptions { cluster: CLUSTER, group: GroupId(0), piece_bytes: 8, level_max: Level::FIRST };
 const VOTED: HardState = HardState { term: Term(1), vote: None, behind: false };
 /// The name of a log's first segment.
 const SEGMENT: &str = "wal/0000000000000001.seg";
-/// The name of the next segment.
+/// The name of a log's second segment.
 const SECOND_SEGMENT: &str = "wal/0000000000000002.seg";
-/// What a disk writes whole or not at all, in bytes.
+/// The sector size in bytes. A disk writes a sector completely or not at all.
 const SECTOR: usize = 512;

@@ -1,5 +1,5 @@
-//! The warnings that a node on an older copy of its disk has received, as the simulator saw it on the wire and in the handshakes. A node that was
-//! told must notice. A node without a warning may vote only after it has waited for its peers (`crates/core/src/behind.rs`).
+//! The warnings that a node on an older copy of its disk has received, as the simulator saw them on the wire and in the handshakes. A warned node
+//! must notice that it is behind. A node without a warning may vote only after it has waited for its peers (`crates/core/src/behind.rs`).
 
 use std::collections::BTreeSet;
 
@@ -12,21 +12,21 @@ use quorate_replica::peer_message::PeerMessage;
 use crate::check::Violation;
 use crate::scene::Scene;
 
-/// What has reached a node since its start.
+/// The ticks, accepted handshakes and warnings about an older disk copy that a node has received since its start.
 #[derive(Debug, Default)]
 pub(super) struct Greeted {
-    /// How many ticks have passed.
+    /// The number of ticks since the node's start.
     ticks: u64,
-    /// The peers that have accepted its connection.
+    /// The peers that have accepted the node's connection.
     accepted_by: BTreeSet<NodeId>,
-    /// A peer has refused it as an older start, or a leader has named an entry that the node has lost.
+    /// Whether the node was warned: a peer has refused its start as outdated, or a leader has named an entry that the node has lost.
     is_told: bool,
-    /// The last entry that a leader of this term has named in the present turn, if the node did not hold it.
+    /// An acknowledged entry that the node lacks and that a heartbeat named in the current turn, with the heartbeat's term.
     lost: Option<(Term, EntryId)>,
 }
 
 impl Greeted {
-    /// The node is about to take this in.
+    /// Records an input just before the node processes it.
     pub(super) fn on_input(&mut self, scene: &Scene, raft: &Raft, input: &Input) {
         if let Input::Received { message: PeerMessage::Raft(envelope), .. } = input
             && let Message::Heartbeat { round, .. } = envelope.message
@@ -44,12 +44,12 @@ impl Greeted {
         }
     }
 
-    /// The node has ended a turn.
+    /// Checks after a turn that the node has noticed the loss of an entry that a heartbeat named.
     ///
     /// # Errors
     /// When a leader has named an entry that the node does not hold, and the node does not know that it is behind.
     pub(super) fn check_noticed(&mut self, scene: &Scene, raft: &Raft) -> Result<(), Violation> {
-        // The log of a later term may lack the entry.
+        // Skip the check if the term has changed: a newer leader may have truncated the entry.
         let Some((_, id)) = self.lost.take().filter(|(term, _)| *term == raft.term()) else { return Ok(()) };
         if raft.is_behind() || !scene.checks.lacks(raft.node(), id) {
             return Ok(());
@@ -58,11 +58,11 @@ impl Greeted {
         Err(Violation::safety("a node notices that it lacks what a leader has counted", what))
     }
 
-    /// Whether the node is about to give a vote that it must not give, and could not know. A node that knows may note a vote of which it says
-    /// nothing.
+    /// Called before an unsafe vote: whether the node could not know that it runs on an older copy of its disk. False if the node
+    /// knows that it is behind, because then it may store the vote but does not send it.
     ///
     /// # Errors
-    /// When the node was told, or did not wait for its peers.
+    /// When the node votes although it was warned, or without waiting for its peers.
     pub(super) fn is_unaware(
         &self,
         scene: &Scene,

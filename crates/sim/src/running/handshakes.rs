@@ -1,4 +1,4 @@
-//! The handshakes of a simulated node: which stores and starts its peers show, and what it learns about its own.
+//! The handshakes of a simulated node. Nodes exchange incarnations and start numbers, and a node learns whether its own start is outdated.
 
 use quorate_core::types::{NodeId, StartId};
 use quorate_log::LogError;
@@ -9,22 +9,22 @@ use crate::event::Event;
 use crate::scene::Scene;
 
 impl Running {
-    /// Which store this node runs on.
+    /// The incarnation of the node's data folder.
     pub(crate) fn incarnation(&self) -> u128 {
         self.identity.incarnation()
     }
 
-    /// The number of its present start, as peers see it.
+    /// The number of the node's current start, as peers see it.
     pub(crate) fn start_number(&self) -> u64 {
         self.identity.start().number
     }
 
-    /// Whether this node has met the store behind a peer's id before.
+    /// Whether this node has recorded an incarnation for `peer`.
     pub(crate) fn knows(&self, peer: NodeId) -> bool {
         self.identity.known_incarnation(peer).is_some()
     }
 
-    /// What the handshake decides: whether messages from this store under this id are taken.
+    /// Decides, as a handshake would, whether the node accepts messages from `peer` with this incarnation.
     pub(crate) fn welcomes(&mut self, peer: NodeId, incarnation: u128) -> Result<(), LogError> {
         match self.identity.known_incarnation(peer) {
             // Messages from before a restart may arrive late. Only handshakes tell starts apart.
@@ -41,7 +41,7 @@ impl Running {
         }
     }
 
-    /// The handshake with another node. Returns whether nothing more is to be said.
+    /// Performs the handshake with `other`. Returns false if the handshake must be retried.
     pub(crate) fn connects_to(&mut self, scene: &mut Scene, other: &mut Running) -> bool {
         let (node, peer, start) = (self.life.node, other.life.node, self.identity.start());
         match other.identity.remember(node, self.identity.incarnation(), start) {

@@ -1,6 +1,6 @@
-//! How long a cluster of five stands still when its links fail in part: the three shapes in which some protocols elect no leader, or again
-//! and again another one (Omni-Paxos, EuroSys 2023). Each run lets the cluster serve under load, cuts links, and waits for the first commit
-//! of something new.
+//! Measures how long a cluster of five is unavailable in partial network partitions. In these three shapes of partition, some
+//! protocols elect no leader or change it all the time (Omni-Paxos, EuroSys 2023). Each run puts the cluster under load, cuts links,
+//! and waits for the first commit of a new entry.
 
 use quorate_core::types::NodeId;
 
@@ -13,25 +13,25 @@ use crate::rng::Rng;
 use crate::trace::TraceMode;
 use crate::world::World;
 
-/// A shape of partial connectivity, of five nodes.
+/// A kind of partial network partition among five nodes.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Shape {
-    /// All hear one node that does not lead, and no other node: the leader has lost its quorum, and only that node can win.
+    /// Only the links to and from one follower work. The leader has lost its quorum, and only that follower can win an election.
     QuorumLoss,
-    /// Each node hears its two neighbours in a chain, and the leader stands at one end of it.
+    /// Each node hears its two neighbours in a chain, and the leader is at one end of it.
     Chained,
-    /// The leader is cut off from all, and of the others only one hears all the rest.
+    /// The leader is isolated. Among the followers, only the links to and from one node work.
     Constrained,
-    /// The same, and that node lacks the last committed entries: no node that hears a majority has a log with which it can win.
+    /// Like `Constrained`, but the only node that reaches a majority lacks the last committed entries, so its log is too old to win.
     ConstrainedBehind,
 }
 
-/// All shapes.
+/// All kinds of partial partition that are measured.
 pub const SHAPES: [Shape; 4] =
     [Shape::QuorumLoss, Shape::Chained, Shape::Constrained, Shape::ConstrainedBehind];
 
 impl Shape {
-    /// The name that is printed.
+    /// The name of the partition shape in the printed table.
     pub fn name(self) -> &'static str {
         match self {
             Shape::QuorumLoss => "quorum loss",
@@ -41,8 +41,8 @@ impl Shape {
         }
     }
 
-    /// From the cut to the first commit of an entry that is newer than it, in thousandths of the longest election timeout. `None` if
-    /// there is none within [`TIMEOUTS_MAX`] of them.
+    /// The time from the partition to the first commit of a new entry, in thousandths of the longest election timeout. `None` if no
+    /// new entry is committed within [`TIMEOUTS_MAX`] timeouts.
     ///
     /// # Errors
     /// A rule that was broken.
@@ -65,7 +65,7 @@ impl Shape {
         }
         self.cut(&mut world, leader, &others)?;
         let cut_us = world.scene.now_us;
-        // Entries that were in a log by then are not new, and the first entry of a new leader belongs to no client.
+        // Entries from before the partition do not count as progress, and neither does the no-op of a new leader.
         let known = world.members.values().filter_map(|member| member.last_index()).max().unwrap_or_default();
         let timeout_us = 2 * world.scene.profile.limits.election_timeout_ticks * TICK_US;
         while world.scene.checks.committed() <= known.next() {
@@ -100,7 +100,7 @@ impl Shape {
     }
 }
 
-/// Five nodes under load, with clocks and delays as they are, in which nothing else goes wrong.
+/// A profile of five nodes under load, with the standard clock drift and delays, and no other faults.
 fn profile(seed: u64) -> Profile {
     let standard = Profile::standard(seed);
     let faults = Faults {
@@ -111,14 +111,14 @@ fn profile(seed: u64) -> Profile {
         crash_before_sync_per_mille: 0,
         ..standard.faults
     };
-    // Clients that ask another node soon, so that the cluster is measured and not the clients.
+    // Clients retry quickly, so that the result measures the cluster and not the client timeout.
     let limits = Limits { client_pause_us: 5_000, client_timeout_us: 20_000, ..Limits::ordinary() };
     Profile { limits, faults, priorities: Vec::new(), faulty_us: u64::MAX / 2, ..standard }
 }
 
-/// For how long the cluster serves before the cut, at least.
+/// The minimum time for which the cluster serves before the partition, in microseconds.
 const WARM_US: u64 = 2 * SECOND_US;
-/// The time for which the node that is behind hears nothing of the leader before the cut: less than an election timeout.
+/// For `ConstrainedBehind`: how long the lagging node gets no messages from the leader before the partition. Less than an election timeout.
 const BEHIND_US: u64 = 100_000;
-/// After so many of the longest election timeouts the run ends.
+/// The time limit of a measurement, as a multiple of the longest election timeout.
 pub const TIMEOUTS_MAX: u64 = 25;

@@ -1,4 +1,4 @@
-//! The runs that once failed: each holds, each has its story, and a page says what it lacks.
+//! Tests of the corpus of runs that once failed: each run passes now and has a description, and an invalid file gives a helpful error.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use quorate_sim::trace::TraceMode;
 
 const STORY: &str = "story:\nA node forgot its vote when it lost its power,\nbecause the vote was never written. It is written now.\n";
 
-/// Reads a page; either its story, or words of its error.
+/// Parses a corpus file. `expected` is the description of its bug, or a part of the error message.
 fn check(text: &str, expected: Result<&str, &str>) {
     let page = Page::parse(Path::new("corpus/seed-7.txt"), text);
     let read = page.and_then(|page| page.lacks().map_or(Ok(page.story), Err));

@@ -1,9 +1,9 @@
-//! Damaged disks: the table of "Protocol-Aware Recovery" (FAST 2018), and what one fault of the simulator does.
+//! Tests the recovery from damaged logs with the damage patterns of "Protocol-Aware Recovery" (FAST 2018).
 
 use quorate_sim::damage_table::{self, PATTERNS};
 
-/// Of the 4,096 patterns of damage to three nodes and four entries those recover in which each entry has a copy left; in the others
-/// no node leads and nothing is guessed. Here each fifth pattern; all of them with `quorate-sim damage`.
+/// Three nodes with four entries have 4,096 damage patterns. The cluster must recover if each entry has an intact copy; otherwise no
+/// node may lead. This test runs every fifth pattern; `quorate-sim damage` runs all.
 #[test]
 fn what_has_a_copy_left_comes_back_and_nothing_else_is_guessed() {
     let patterns = || (0..PATTERNS).step_by(5);
@@ -15,7 +15,7 @@ fn what_has_a_copy_left_comes_back_and_nothing_else_is_guessed() {
     assert_eq!((recovered as usize, unavailable as usize), (expected, patterns().count() - expected));
 }
 
-/// The numbers of the paper, counted.
+/// The numbers of recoverable and unrecoverable damage patterns match the paper "Protocol-Aware Recovery".
 #[test]
 fn the_table_has_2401_and_1695_patterns() {
     let has_copies = |pattern: &u16| pattern & pattern >> 4 & pattern >> 8 & 0xf == 0;

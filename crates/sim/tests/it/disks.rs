@@ -1,4 +1,4 @@
-//! What the simulated disk does wrong on request: exactly that, once, and counted.
+//! Tests that a fault injected into the simulated disk has exactly the documented effect.
 
 use std::io::ErrorKind;
 

@@ -1,5 +1,5 @@
-//! The explorer's own promises: it sees every state of a small cluster, always the same ones, misses nothing by what it does not
-//! tell apart, and keeps its limits.
+//! Tests of the explorer: it visits every state of a small cluster, is deterministic, misses no state by merging equivalent states,
+//! and respects its limits.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ fn explore(bounds: Bounds) -> Found {
     Search::new(bounds, LIMITS).run()
 }
 
-/// The numbers are exact. When a change of the core moves them, that is a change of what the protocol can do: explain it.
+/// The state counts are exact. If a change of the core alters them, the protocol's behaviour has changed: explain why.
 #[test]
 fn every_state_of_a_small_cluster_keeps_all_rules() {
     let single = bounds(1, 3, 2, 2);
@@ -39,7 +39,7 @@ fn every_state_of_a_small_cluster_keeps_all_rules() {
     }
 }
 
-/// A cluster that is led already, and these may happen.
+/// The bounds of a search that starts with an elected leader.
 fn led(nodes: u8, terms: u8, budgets: Budgets) -> Bounds {
     Bounds { start: Start::Led, budgets, ..bounds(nodes, terms, 0, 0) }
 }
@@ -67,7 +67,7 @@ const VOTER: Changes = Changes { voter: true, ..Changes::NONE };
 const REPLACE: Changes = Changes { replace: true, ..Changes::NONE };
 const LEARNER: Changes = Changes { learner: true, promote: true, ..Changes::NONE };
 
-/// Snapshots, transfers and changes of members, each alone (thesis 5, 3.10, 4). The numbers are exact, as above.
+/// Snapshots, transfers and changes of members, each alone (thesis 5, 3.10, 4). The state counts are exact.
 #[test]
 fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
@@ -89,8 +89,8 @@ fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
     }
 }
 
-/// Figure 8 of the paper on Raft: the first leader leads again and may bring its old entry to a majority, and then the other one
-/// may win. Committed entries stay nevertheless.
+/// Figure 8 of the Raft paper: n1 leads again and may replicate its old entry to a majority, but n5 can still win and replace that
+/// entry. No committed entry may be lost.
 fn at_figure_8() -> Bounds {
     let budgets = Budgets { campaigns: Some(1), ..Budgets::default() };
     let world = World { one_entry: true, ..World::of_voters(5) };
@@ -103,8 +103,7 @@ fn an_entry_of_an_older_term_on_a_majority_may_be_replaced_and_is_not_committed(
     assert_eq!((found.ended, found.states, found.depth), (Ended::Complete, 70_170, 40));
 }
 
-/// All states of a search that tells everything apart are brought into the form that a search with all reductions keeps.
-/// Both must have seen the same ones.
+/// Searches with and without dropping messages that have no effect. Apart from those messages, both searches must visit the same states.
 fn check_nothing_is_missed(bounds: Bounds) {
     let mut whole = Search::new(Bounds { forgets_dead: false, ..bounds }, LIMITS);
     let (mut states, mut all) = (Vec::new(), BTreeSet::new());
@@ -131,7 +130,7 @@ fn check_nothing_is_missed(bounds: Bounds) {
     states.iter().for_each(|state| check_dead_messages_do_nothing(&mut whole, state));
 }
 
-/// A message that is called dead may come: the state after it is one with the state before it.
+/// Checks that the delivery of a message classified as dead (without effect) leaves the state unchanged.
 fn check_dead_messages_do_nothing(search: &mut Search, state: &State) {
     let model = search.model();
     let mut without = state.clone();
@@ -164,7 +163,7 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
     check_nothing_is_missed(led(3, 2, once(ONE_TRANSFER)));
     check_nothing_is_missed(changing(led(3, 1, ONE_CHANGE), 0, REMOVE));
     check_nothing_is_missed(changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE));
-    // The request to lead to one of two nodes, one of which has crashed, stays in flight: no node may stand.
+    // No candidacy is allowed, so the removed leader's `TimeoutNow` stays in flight, while one node may crash.
     let unheard = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
     check_nothing_is_missed(changing(led(3, 2, unheard), 0, REMOVE));
     check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, VOTER));
@@ -196,7 +195,7 @@ fn a_table_of_fingerprints_knows_what_it_has_seen_and_keeps_its_bound() {
     }
     let small = Fingerprints::new(LEN_MAX, 1 << 16);
     assert!(small.bytes() <= 1 << 16, "{} bytes", small.bytes());
-    // Zero marks a free place and is a fingerprint like any other.
+    // Zero marks a free slot, but must also work as a fingerprint.
     let mut table = Fingerprints::new(LEN_MAX, 1 << 20);
     assert_eq!([table.insert(0), table.insert(0)], [Insert::New, Insert::Known]);
 }
@@ -212,7 +211,7 @@ mod planted {
     use super::{LEARNER, LIMITS, ONE_CHANGE, ONE_SNAPSHOT, REMOVE, VOTER};
     use super::{at_figure_8, bounds, changing, led, staying};
 
-    /// With and without dead messages, by the same rule and after as many steps.
+    /// Checks that the search finds `bug` by `rule`, in the same number of steps with and without dropping messages that have no effect.
     fn check(bug: Bug, bounds: Bounds, rule: &str) {
         let found = [true, false].map(|forgets_dead| {
             plant(Some(bug));
@@ -242,7 +241,7 @@ mod planted {
         check(Bug::OwnEntriesCountedUnsynced, staying(bounds(3, 1, 0, 0)), "durable on a quorum");
     }
 
-    /// Known mistakes of changes of members (T1 is one of them), and an old snapshot that is installed.
+    /// The explorer finds known bugs in membership changes (T1 is one of them), and the install of an outdated snapshot.
     #[test]
     fn a_planted_bug_of_members_or_snapshots_is_found() {
         let in_force = "durable on a quorum of the members in force";

@@ -1,5 +1,5 @@
-//! Mistakes that once passed all checks, each in runs that aim at its place: `cargo test -p quorate-sim --features planted --test it gaps`.
-//! The verb `planted` looks for the same mistakes in runs that aim at nothing.
+//! Regression tests for planted bugs that once passed all checks. Each test uses runs aimed at its bug; the subcommand `planted` uses random runs.
+//! Run them with `cargo test -p quorate-sim --features planted --test it gaps`.
 #![cfg(feature = "planted")]
 
 use quorate_core::planted::{Bug, plant};
@@ -9,7 +9,7 @@ use quorate_sim::profile::{Faults, Limits, Profile, SECOND_US};
 use quorate_sim::trace::TraceMode;
 use quorate_sim::world::World;
 
-/// Runs seeds with only these faults, first as the code is, then with the mistake, until one of these words stands in the broken rule.
+/// Runs seeds with only the faults in `classes`. They must pass without `bug`. With `bug`, a seed must fail with one of `rules` in its message.
 fn check(bug: Bug, classes: &[Class], rules: &[&str]) {
     let run = |seed| {
         let weights = CLASSES.iter().map(|class| u64::from(classes.contains(class))).collect();
@@ -80,7 +80,7 @@ fn the_members_that_a_snapshot_names_after_an_install() {
     check(Bug::MembersOfSnapshotIgnored, &[Class::Members, Class::ForeignLog], &[rule]);
 }
 
-/// As many runs must hold without the mistake.
+/// The number of runs that must pass without the planted bug.
 const SOUND_SEEDS: u64 = 2;
-/// After so many runs a mistake has escaped.
+/// The number of runs within which the planted bug must be caught.
 const SEEDS: u64 = 60;

@@ -1,4 +1,4 @@
-//! The judge of histories: it agrees with trying every order, knows the textbook cases, and keeps its deadline.
+//! Tests of the linearizability checker: it agrees with brute force, decides the textbook cases, and respects its step limit.
 
 use quorate_sim::check::linearizable::brute;
 use quorate_sim::check::linearizable::history::{Answer, Call, History, Kind, Object};
@@ -8,8 +8,8 @@ use quorate_sim::rng::Rng;
 
 const STEPS_MAX: u64 = 1_000_000;
 
-/// Plays a script on one object, a word for each event: `1:W5` process 1 writes 5, `A` appends, `+` adds, `R` reads,
-/// `1=5` process 1 is answered 5, `1=ok`, `1=no` it is refused, `1?` it gives up. Both judges must say `linearizable`.
+/// Plays a script on one object, a word for each event: `1:W5` process 1 writes 5, `A` appends, `+` adds, `R` reads, `1=5` process 1 is answered 5,
+/// `1=ok`, `1=no` it is refused, `1?` it gives up. The search and the brute-force checker must both return `linearizable`.
 fn check(kind: Kind, script: &str, linearizable: bool) {
     let mut history = History::default();
     let object = Object { kind, number: 1 };
@@ -142,7 +142,7 @@ fn the_deadline_ends_a_hard_search_without_a_verdict() {
     assert!(effort.steps <= 10_100, "{effort:?}");
 }
 
-/// The judge stopped at the first object that met its deadline, and so hid that another one was proven wrong.
+/// Regression test: the checker stopped at the first object that reached the step limit, and so missed a violation on another object.
 #[test]
 fn an_object_without_a_verdict_hides_no_broken_one() {
     let mut history = History::default();

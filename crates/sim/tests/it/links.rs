@@ -1,4 +1,4 @@
-//! The network's own promises: cut links carry nothing, healthy links lose nothing.
+//! Tests of the simulated network: cut links carry nothing, healthy links lose nothing.
 
 use quorate_core::types::NodeId;
 use quorate_sim::event::Life;

@@ -1,4 +1,4 @@
-//! The simulator's own tests: its chance, its network, its determinism, and the seeds that once failed.
+//! The simulator's own tests: its random generator, its network, its determinism, and the seeds that once failed.
 
 mod calm;
 mod chance;

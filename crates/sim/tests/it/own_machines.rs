@@ -1,5 +1,5 @@
-//! A user's own machine in the simulator: a good one holds, each planted mistake is caught by its own rule, and the words of a failure say
-//! where it was and how to see it again.
+//! Tests of a user's state machine in the simulator: a correct machine passes, each planted bug breaks the expected rule, and the
+//! failure message says where the run failed and how to repeat it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,27 +14,27 @@ use quorate_sim::profile::Profile;
 use quorate_sim::trace::TraceMode;
 use quorate_sim::{Failure, Rng, Simulation};
 
-/// A mistake in the machine.
+/// A bug that is planted in the test state machine.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Mistake {
     None,
-    /// The reply depends on how many machines were made before this one, as one of a hash map's order would.
+    /// The reply differs between instances of the state machine, as if it depended on the order of a hash map.
     ReplyOfItsOwn,
-    /// So does the state, but no reply shows it.
+    /// The state differs between instances of the state machine, but no reply shows the difference.
     StateOfItsOwn,
     /// The snapshot leaves out the number of commands, which replies show.
     HalfASnapshot,
-    /// It takes no snapshot.
+    /// The state machine fails to restore any snapshot.
     NoRestore,
-    /// It panics when the jar is full.
+    /// The state machine panics at its fifth command.
     Panics,
-    /// The codec of the command forgets what stands above 255.
+    /// Decoding a command keeps only the lowest eight bits of the number of coins.
     LossyCommand,
-    /// The codec of the reply does not take 7.
+    /// Decoding a reply fails if its count is 7.
     LossyReply,
 }
 
-/// A jar of coins, of which each command puts in some.
+/// The test state machine: a jar to which each command adds coins.
 struct Jar {
     mistake: Mistake,
     number: u64,
@@ -50,7 +50,7 @@ struct Put {
     forgets: bool,
 }
 
-/// How many commands came so far.
+/// The reply of the test state machine: the number of commands applied so far.
 #[derive(Debug)]
 struct Count {
     commands: u64,
@@ -117,7 +117,7 @@ impl Codec for Count {
     }
 }
 
-/// Jars with this mistake. Each jar has a number of its own, counted from 0 within the simulation.
+/// A simulation of the state machine `Jar` with the given bug. The instances of `Jar` are numbered from 0.
 fn jars(mistake: Mistake) -> Simulation<Jar> {
     let made = Arc::new(AtomicU64::new(0));
     let jar = move || {
@@ -129,7 +129,7 @@ fn jars(mistake: Mistake) -> Simulation<Jar> {
     Simulation::new(jar, put).seeds(1..=8)
 }
 
-/// The first failure of jars with this mistake, which must break `rule`.
+/// Runs the simulation with the given bug and returns the first failure, which must break `rule`.
 fn check(mistake: Mistake, exit_code: u8, rule: &str) -> Failure {
     let failure = jars(mistake).run().expect_err("the mistake is caught");
     assert!(failure.story.contains(rule), "{mistake:?} breaks \"{rule}\", not this: {failure}");
@@ -168,14 +168,14 @@ fn one_node_alone_is_held_against_the_log() {
     let alone = (1..=50).filter(|seed| Profile::draw(*seed).nodes == 1);
     let rules: BTreeSet<String> =
         alone.map(|seed| jars.replay(seed, TraceMode::Off).0.rule().to_owned()).collect();
-    // A node that starts again is held against its earlier life; a node that never restarted, against the log.
+    // A restarted node is compared with its replies before the restart. A node that never restarts is compared with a replay of the log.
     let expected = ["every node gives the same reply", "the log in order gives the replies of the nodes"];
     assert_eq!(rules, expected.map(String::from).into());
 }
 
 #[test]
 fn what_a_snapshot_leaves_out_is_caught() {
-    // By a node that starts again or gets the snapshot of another one, or by a machine that is restored beside the cluster.
+    // The bug shows when a node restarts or installs a snapshot, or when the final check restores a state machine.
     let failure = check(Mistake::HalfASnapshot, 11, "");
     let rules = [
         "a restored machine goes on as the one that wrote",

@@ -1,8 +1,8 @@
-//! A run is told as a line of options, and the line means that run.
+//! Tests that a line of options describes a run exactly, and can be parsed and printed.
 
 use quorate_sim::recipe::Recipe;
 
-/// The line reads, and is written again as `written`.
+/// Checks that `line` parses, and that the parsed recipe prints as `written`.
 fn check(line: &str, written: &str) {
     let recipe = Recipe::parse(line).unwrap_or_else(|what| panic!("{line}: {what}"));
     assert_eq!(recipe.to_string(), written);

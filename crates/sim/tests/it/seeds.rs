@@ -1,11 +1,11 @@
-//! Whole runs: a seed means one run, and a few seeds hold.
+//! Tests of whole runs: a seed always gives the same run, and a few seeds pass all checks.
 
 use quorate_sim::faults::class::{CLASSES, Class};
 use quorate_sim::profile::{Faults, Leases, Limits, Profile, SECOND_US};
 use quorate_sim::trace::TraceMode;
 use quorate_sim::world::World;
 
-/// Runs a seed; the report with its fingerprint.
+/// Runs a seed and returns its report. Panics if a rule is broken.
 fn check(seed: u64, trace: TraceMode) -> quorate_sim::world::Report {
     check_world(seed, World::new(seed, trace))
 }
@@ -44,7 +44,7 @@ fn fresh_seeds_hold_and_the_faults_that_they_draw_happen() {
     }
 }
 
-/// The window of a lease is some milliseconds long. Before a fault aimed at it, five of six planted bugs of leases met no seed.
+/// Regression test: a lease bug shows only for milliseconds. Without a fault aimed at that moment, no seed caught five of six planted lease bugs.
 #[test]
 fn an_ambush_asks_a_leader_with_a_lease_after_another_has_written() {
     let mut sum = quorate_sim::world::Report::default();

@@ -1,4 +1,4 @@
-//! A failing run becomes smaller, and still fails.
+//! Tests of shrinking: a failing run becomes smaller, and still fails.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use quorate_sim::shrink::{Failure, Shrunk, fewer, shrink};
 use quorate_sim::trace::TraceMode;
 use quorate_sim::world::DRILL_FAULT;
 
-/// Makes a run of five nodes, eight clients, 64 faults and all knobs smaller that fails exactly if `fails` says so.
+/// Shrinks a fake run with five nodes, eight clients, 64 faults and no default settings. `fails` decides which variants of the run fail.
 fn check(runs_max: u64, fails: impl Fn(&Recipe) -> bool) -> Shrunk {
     let failing = |recipe: &Recipe| Failure {
         nodes: recipe.nodes.unwrap_or(5),

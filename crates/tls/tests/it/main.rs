@@ -43,7 +43,7 @@ async fn pair() -> (TcpStream, TcpStream) {
     (near, listener.accept().await.expect("a caller").0)
 }
 
-/// Connects with the certificate in a folder, whether it is valid or not. Returns what the node says to it.
+/// Connects to `node` with the certificate of `caller`. Returns the node's error message, or "accepted" and the name in the certificate.
 async fn refusal(node: &Tls, caller: &ClientTls) -> String {
     let (near, far) = pair().await;
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(caller.config()));
@@ -71,7 +71,7 @@ async fn a_node_refuses_wrong_certificates() {
     let now = SystemTime::now();
     let caller = |issuer: &Issuer, holder: Holder, valid| {
         let folder = issuer.folder(&holder, valid);
-        // The caller trusts the node in any case.
+        // The caller gets the node's `ca.crt`, so that only the node can refuse the handshake.
         std::fs::copy(ours.dir.path().join("ca.crt"), folder.join("ca.crt")).expect("it is copied");
         ClientTls::open(&folder).expect("a client does not check its own certificate")
     };
@@ -85,7 +85,7 @@ async fn a_node_refuses_wrong_certificates() {
         (caller(&ours, two.clone(), now + DAY..=now + 2 * DAY), "not valid yet"),
         (caller(&other, two.clone(), from_now(DAY)), "has not signed"),
         (ClientTls::open(&without).expect("only the authority"), "shows no certificate"),
-        // The transport compares the holder with its handshake.
+        // TLS accepts a client certificate here. The transport refuses it later, because it does not name the connecting node.
         (caller(&ours, Holder::Client("alice".into()), from_now(DAY)), "accepted client alice"),
     ];
     for (caller, words) in cases {
@@ -94,7 +94,7 @@ async fn a_node_refuses_wrong_certificates() {
     }
 }
 
-/// One authority may serve several clusters.
+/// A trusted signature is not enough, because one authority may serve several clusters: the domain in the certificate must match too.
 #[tokio::test]
 async fn nodes_of_another_domain_are_refused() {
     let (orders, jobs) = (Issuer::new("orders"), Issuer::new("jobs"));

@@ -22,7 +22,7 @@ async fn check_refused(hello: Hello, code: RefusalCode) {
         panic!("{hello:?} was accepted");
     };
     assert_eq!(refusal.code, code, "{}", refusal.text);
-    // Q07: the answer named the correct cluster and the correct incarnation.
+    // Regression test: a refusal revealed the correct cluster id and incarnation to the caller (Q07).
     for secret in
         [CLUSTER.to_string(), format!("{:x}", identity(1).incarnation), identity(1).incarnation.to_string()]
     {
@@ -49,7 +49,7 @@ async fn each_wrong_caller_is_refused() {
     check_refused(hello(lost_disk, 2), RefusalCode::OtherIncarnation).await;
 }
 
-/// Counts the lines of the log, without those for debugging.
+/// Counts the log lines of the levels info, warn and error.
 struct Lines(Arc<AtomicUsize>);
 
 impl Subscriber for Lines {
@@ -71,7 +71,7 @@ impl Subscriber for Lines {
     fn exit(&self, _: &Id) {}
 }
 
-/// A node that its peers refused logged 16 lines a second: each peer connected, saw that the node was the wrong one, and closed the connection.
+/// Regression test: a node logged 16 lines a second while its peers connected, refused it, and closed each connection.
 #[tokio::test]
 async fn a_peer_that_closes_each_connection_at_once_does_not_fill_the_log() {
     let lines = Arc::new(AtomicUsize::new(0));
@@ -178,8 +178,8 @@ async fn a_newer_connection_of_a_peer_replaces_the_older() {
     two.stopped().await;
 }
 
-/// A restarted peer connects while the task of its older connection still decodes a message. That message must not arrive after one of the
-/// new connection: the leader would count what the peer has lost.
+/// A restarted peer connects while the task of its older connection still decodes a message. That message must not arrive after one of
+/// the new connection: the leader would count an old acknowledgement for entries that the peer has lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_of_an_older_connection_arrives_after_the_newer_one() {
     let mut two = Node::new(identity(2), config());
@@ -272,7 +272,7 @@ async fn a_silent_caller_is_closed() {
     two.stopped().await;
 }
 
-/// Q09: 64 silent callers kept all peers out for three seconds, and could repeat that.
+/// Regression test: 64 connections that sent nothing blocked the handshakes of all peers for three seconds, repeatably (Q09).
 #[tokio::test]
 async fn silent_callers_do_not_keep_a_peer_out() {
     let two = Node::new(identity(2), TransportConfig { handshake_timeout_ms: 600_000, ..config() });
@@ -283,13 +283,12 @@ async fn silent_callers_do_not_keep_a_peer_out() {
     }
     let (_stream, answer) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     assert!(matches!(answer, Answer::Welcome(_)), "{answer:?}");
-    // The newest silent callers stay, up to the limit.
+    // Of the 200 silent connections, at most the newest 64 (`handshakes_max`) stay open.
     until(|| (listener.status().handshakes_failed >= 136).then_some(())).await;
     two.stopped().await;
 }
 
-/// Nodes that are not members (here from 6 on) cannot take the connections of members, whatever number of ids they
-/// use.
+/// Non-members (in this test the ids from 6 on) cannot displace the connections of members, even if they use many ids.
 #[tokio::test]
 async fn strangers_have_few_connections_and_take_none_from_members() {
     let two = Node::new(identity(2), TransportConfig { strangers_max: 2, ..config() });
@@ -304,8 +303,8 @@ async fn strangers_have_few_connections_and_take_none_from_members() {
     two.stopped().await;
 }
 
-/// Q09: a node that joins knows no members and accepts each caller as one. Callers with ever new ids took memory
-/// without a bound.
+/// Regression test: a joining node knows no members yet and treats each caller as a member. So callers with many
+/// different ids could use unbounded memory (Q09).
 #[tokio::test]
 async fn all_connections_together_are_bounded() {
     let two = Node::new(identity(2), TransportConfig { connections_max: 2, ..config() });

@@ -10,7 +10,7 @@ use crate::support::{Event, Node, answer, config, failed_with, frame, identity, 
 async fn a_name_is_looked_up_until_one_of_its_addresses_answers() {
     let mut one = Node::new(identity(1), config());
     let mut two = Node::new(identity(2), config());
-    // On many machines the name has the address ::1 first, on which no node listens.
+    // On many machines `localhost` resolves to ::1 first, on which no node listens.
     let port = two.listen().await.local_addr().port();
     let link = one.link(2, format!("localhost:{port}"));
     one.up().await;
@@ -61,7 +61,7 @@ async fn frames_arrive_in_order_and_unaltered() {
     two.stopped().await;
 }
 
-/// The link connects to node 2 and is refused with these words.
+/// Asserts that a link from `caller` to `called` is refused with an error that contains `words`.
 async fn check_refused(caller: Identity, called: Identity, words: &str) {
     let one = Node::new(caller, config());
     let two = Node::new(called, config());
@@ -211,8 +211,8 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
     two.stopped().await;
 }
 
-/// R09, R33: a node that sent to one peer after the other let a slow peer delay all others. Here each link has its
-/// own task and queue.
+/// R09, R33: if a node sent to one peer after the other, a slow peer would delay all others. So each link has its own
+/// task and queue.
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
     let mut one = Node::new(identity(1), config());
@@ -232,8 +232,8 @@ async fn a_peer_that_hangs_holds_up_no_other() {
     three.stopped().await;
 }
 
-/// R34: events about connections waited behind messages in a bounded queue, and its reader waited for a connection.
-/// Here the reader of the inbox never waits for a link, so a full inbox delays an event and loses none.
+/// R34: a deadlock is possible if link events wait in a full queue whose reader waits for a connection. The reader of
+/// the inbox never waits for a link, so a full inbox only delays events and loses none.
 #[tokio::test]
 async fn an_event_waits_for_a_full_inbox() {
     let mut one = Node::new(identity(1), config());

@@ -1,5 +1,4 @@
-//! Helpers: nodes with a listener and links that share one inbox, and a peer that is played by hand over a plain
-//! socket.
+//! Helpers: nodes with a listener and links that share one inbox, and a fake peer on a plain socket.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -39,12 +38,12 @@ pub(crate) fn identity(number: u64) -> Identity {
     }
 }
 
-/// Short pauses, so that the tests are quick.
+/// A configuration with short reconnect pauses, so that the tests are quick.
 pub(crate) fn config() -> TransportConfig {
     TransportConfig { backoff_first_ms: 1, backoff_max_ms: 5, ..TransportConfig::default() }
 }
 
-/// The start that all nodes of the tests show.
+/// The `StartId` that all test nodes send in their handshakes.
 pub(crate) const START: StartId = StartId { number: 7, value: 77 };
 
 /// One node of a test, without a replica.
@@ -53,7 +52,7 @@ pub(crate) struct Node {
     pub(crate) inbox: mpsc::Receiver<Event>,
     to_inbox: mpsc::Sender<Event>,
     pub(crate) stop: CancellationToken,
-    /// Decoding a frame of kind 98 waits here twice.
+    /// Lets a test pause the decoding of a frame of kind 98: the decoder waits once to signal its arrival, and once to be released.
     pub(crate) gate: Arc<Barrier>,
     tasks: TaskTracker,
 }
@@ -90,8 +89,8 @@ impl Node {
         self.listen_on("127.0.0.1:0").await
     }
 
-    /// The same, on a port that stays free until the node returns: on an address of this machine that no other test
-    /// uses. Where the system has only 127.0.0.1, that address must do.
+    /// Listens on a loopback address that no other test uses, so that the port stays free while the node is stopped.
+    /// Falls back to 127.0.0.1 if the system has no other loopback address.
     pub(crate) async fn listen_for_good(&self) -> ListenerHandle {
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         let own = Ipv4Addr::new(127, 192 | high & 31, middle, low);
@@ -133,7 +132,7 @@ impl Node {
         )
     }
 
-    /// The next event.
+    /// Waits for the next event in the inbox.
     pub(crate) async fn event(&mut self) -> Event {
         soon(self.inbox.recv()).await.expect("the node holds a sender")
     }
@@ -153,7 +152,7 @@ impl Node {
         reason
     }
 
-    /// The next frames with their part of the budget.
+    /// Waits for the next received frames. They count toward the inbox's byte budget until the result is dropped.
     pub(crate) async fn inbound(&mut self) -> Inbound {
         match self.event().await {
             Event::Inbound(inbound) => inbound,
@@ -161,7 +160,7 @@ impl Node {
         }
     }
 
-    /// The next frames.
+    /// Waits for the next received frames, and returns them with their sender.
     pub(crate) async fn frames(&mut self) -> (NodeId, Vec<Frame>) {
         let inbound = self.inbound().await;
         (inbound.from, inbound.frames)
@@ -180,7 +179,7 @@ impl Node {
     }
 }
 
-/// A time limit against hanging tests, far above what any test needs.
+/// Awaits `future` with a generous timeout, so that a hanging test fails.
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(180), future).await.expect("it happens soon")
 }
@@ -198,7 +197,7 @@ pub(crate) async fn until<T>(mut look: impl FnMut() -> Option<T>) -> T {
     .await
 }
 
-/// Waits until the link has failed with `words`.
+/// Waits until the last error of the link contains `words`.
 pub(crate) async fn failed_with(link: &Link, words: &str) -> LinkStatus {
     until(|| {
         Some(link.status())
@@ -217,7 +216,7 @@ pub(crate) fn bytes_of(frames: &[Frame]) -> BytesMut {
     bytes
 }
 
-/// The first message of `from` to node `to`.
+/// The handshake message with which `from` calls the node `to`.
 pub(crate) fn hello(from: Identity, to: u64) -> Hello {
     Hello {
         version_min: WIRE_VERSION_MIN,
@@ -229,7 +228,7 @@ pub(crate) fn hello(from: Identity, to: u64) -> Hello {
     }
 }
 
-/// Connects to a listener by hand and returns the answer.
+/// Connects to a listener over a plain socket, sends `hello`, and returns the socket and the answer.
 pub(crate) async fn call(address: SocketAddr, hello: &Hello) -> (TcpStream, Answer) {
     let mut stream = TcpStream::connect(address).await.expect("somebody listens");
     stream.write_all(&hello.encode()).await.expect("the listener reads");
@@ -250,7 +249,7 @@ pub(crate) async fn call(address: SocketAddr, hello: &Hello) -> (TcpStream, Answ
     (stream, answer)
 }
 
-/// Accepts one connection by hand and answers as `who`.
+/// Accepts one connection on a plain socket and answers its handshake with the given identity.
 pub(crate) async fn answer(listener: &TcpListener, who: Identity) -> TcpStream {
     let (mut stream, _) = soon(listener.accept()).await.expect("a caller comes");
     let mut bytes = Vec::new();

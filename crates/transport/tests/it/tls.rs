@@ -30,7 +30,7 @@ async fn frames_arrive_over_an_encrypted_link() {
     let listener = one.listen().await;
     let link = two.link(1, listener.local_addr().to_string());
     two.up().await;
-    // Larger than a record of TLS, and than the buffer of the library.
+    // The large frames exceed a TLS record and the buffer of the TLS library.
     for len in [0, 1, 100_000, 3_000_000] {
         link.try_send(frame(7, vec![9; len])).expect("the link is up");
         let (from, frames) = one.frames().await;

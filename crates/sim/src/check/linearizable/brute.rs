@@ -1,5 +1,5 @@
-//! A judge that tries every order of a whole history, with the plain objects: right because there is nothing to it, and of
-//! use for a handful of operations only. What the search says is held against this.
+//! A brute-force linearizability checker that tries every order of a history. It is simple enough to trust, but works only for a few
+//! operations. Tests compare `search.rs` with it.
 
 use crate::check::linearizable::history::{Answer, History, Operation};
 use crate::check::linearizable::plain::{Objects, tells};
@@ -10,7 +10,7 @@ pub fn is_linearizable(history: &History) -> bool {
     some_order(&Objects::default(), &operations)
 }
 
-/// Whether the operations that wait can follow this state. Those of unknown outcome may stay out.
+/// Whether some order of the `waiting` operations explains their answers, starting from `objects`. Unanswered operations may be left out.
 fn some_order(objects: &Objects, waiting: &[&Operation]) -> bool {
     if waiting.iter().all(|operation| operation.answered.is_none()) {
         return true;

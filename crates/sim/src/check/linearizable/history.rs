@@ -1,6 +1,6 @@
-//! The calls of clients and their answers, in the order in which they happened. A process has one operation open at a
-//! time. An operation with an unknown outcome stays open for ever: it may take effect at any later time, or never. A
-//! definite no is an answer like any other: such an operation must have changed nothing.
+//! The calls of clients and their answers, in the order in which they happened. A process has one operation open at a time. An
+//! operation with an unknown outcome stays open for ever: it may take effect at any later time, or never. A definite refusal is an
+//! answer like any other: such an operation must have changed nothing.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    /// The operation that each busy process has open, as its place in `operations`.
+    /// The operation that each busy process has open, as its position in `operations`.
     open: BTreeMap<u64, usize>,
-    /// How many calls and answers there were: the only clock. Invariant: above every time in `operations`.
+    /// The number of calls and answers so far, used as a logical clock. Invariant: no time in `operations` is higher.
     events_len: u64,
 }
 
@@ -19,11 +19,11 @@ pub struct History {
 pub struct Operation {
     /// The logical process that called.
     pub process: u64,
-    /// On what.
+    /// The object on which the operation was called.
     pub object: Object,
-    /// The call.
+    /// The kind of the operation, with its arguments.
     pub call: Call,
-    /// When: a place in the order of all calls and answers.
+    /// The logical time of the call: its position among all calls and answers.
     pub called_at: u64,
     /// The answer and its time; `None` if the outcome is unknown.
     pub answered: Option<Answered>,
@@ -32,22 +32,22 @@ pub struct Operation {
 /// An answer with its time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered {
-    /// When: a place in the order of all calls and answers.
+    /// The logical time of the answer: its position among all calls and answers.
     pub at: u64,
-    /// What.
+    /// The answer that the client received.
     pub answer: Answer,
 }
 
-/// One object. Objects do not know of each other, so each is judged apart.
+/// Identifies an object on which clients operate. Objects are independent, so each is checked separately.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Object {
-    /// What it is.
+    /// The data type of the object.
     pub kind: Kind,
-    /// Which of its kind.
+    /// The number that distinguishes objects of the same kind.
     pub number: u64,
 }
 
-/// What an object is.
+/// The data type of an object in a history.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// A number that is written and read; 0 at first.
@@ -75,7 +75,7 @@ pub enum Call {
     Create,
     /// Proposes an event to an instance.
     Propose {
-        /// The event.
+        /// The proposed event.
         event: Event,
         /// The revision that the instance must have, if the caller says so.
         revision: Option<u64>,
@@ -85,58 +85,58 @@ pub enum Call {
 /// An event of the machine `lifecycle`.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Event {
-    /// Init to Running.
+    /// Moves the instance from `Init` to `Running`.
     Start,
-    /// Running to Stopped.
+    /// Moves the instance from `Running` to `Stopped`.
     Stop,
-    /// Stopped to Init.
+    /// Moves the instance from `Stopped` to `Init`.
     Reset,
 }
 
 /// A state of the machine `lifecycle`.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {
-    /// As created.
+    /// The initial state of an instance.
     Init,
-    /// Started.
+    /// The state after the event `Start`.
     Running,
-    /// Stopped.
+    /// The state after the event `Stop`.
     Stopped,
 }
 
-/// Where an instance stands.
+/// The state and the revision of an instance.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Standing {
-    /// Its state.
+    /// The state of the instance.
     pub phase: Phase,
-    /// How often it has moved, its creation included.
+    /// The number of transitions of the instance, including its creation.
     pub revision: u64,
 }
 
-/// An answer.
+/// The answer that a client received for a call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// The call was refused before anything happened, for a reason that is not the object's.
+    /// The call was refused before it reached the object, so it had no effect.
     Refused,
-    /// It was done; no more is known.
+    /// The call succeeded, but the client received no value.
     Done,
-    /// A number: of a register or counter after the call, the place (from 0) of the appended value, or a list's length.
+    /// The value of a register or counter after the call, the position (from 0) of an appended value, or the length of a list.
     Number(u64),
     /// The values of a list.
     Values(Vec<u64>),
-    /// The instance moved, or was created, and stands there now.
+    /// The instance was created or made a transition. Holds its new state and revision.
     Moved(Standing),
-    /// The machine did not allow it; the instance stands there, if there is one.
+    /// The machine rejected the call. Holds the state and revision of the instance, if it exists.
     Rejected(Option<Standing>),
-    /// A read: the instance stands there, if there is one.
+    /// The result of a read: the state and revision of the instance, if it exists.
     Standing(Option<Standing>),
 }
 
 impl History {
-    /// A process calls.
+    /// Records that `process` begins an operation.
     ///
     /// # Panics
-    /// If the process has an operation open: it is one thread of thought.
+    /// If the process already has an open operation.
     pub fn call(&mut self, process: u64, object: Object, call: Call) {
         let called_at = self.tick();
         let before = self.open.insert(process, self.operations.len());
@@ -147,7 +147,7 @@ impl History {
     /// The open operation of a process is answered.
     ///
     /// # Panics
-    /// If it has none.
+    /// If the process has no open operation.
     pub fn answer(&mut self, process: u64, answer: Answer) {
         let at = self.tick();
         let place = self.open.remove(&process).expect("a process is answered while it has an operation open");
@@ -158,7 +158,7 @@ impl History {
     /// under the old number.
     ///
     /// # Panics
-    /// If it has no operation open.
+    /// If the process has no open operation.
     pub fn give_up(&mut self, process: u64) {
         let place = self.open.remove(&process);
         assert!(place.is_some(), "process {process} gives up while it has an operation open");
@@ -169,10 +169,10 @@ impl History {
         &self.operations
     }
 
-    /// Changes an answer that was given, to see whether a judge notices.
+    /// Replaces a recorded answer, to test whether a checker notices.
     ///
     /// # Panics
-    /// If that operation was not answered.
+    /// If the operation at position `place` has no answer.
     pub fn forge(&mut self, place: usize, answer: Answer) {
         let answered = self.operations[place].answered.as_mut().expect("an answer is there to be forged");
         answered.answer = answer;

@@ -1,4 +1,4 @@
-//! What an object may answer: its state in a few words that are cheap to copy and compare, and one step from state to state.
+//! The sequential model of each object for the linearizability search: a compact state that is cheap to copy and compare, and its transitions.
 
 use crate::check::linearizable::history::{Answer, Call, Event, Kind, Phase, Standing};
 use crate::rng::{HASH_START, hash_word};
@@ -8,13 +8,13 @@ use crate::rng::{HASH_START, hash_word};
 pub enum State {
     /// A register or counter.
     Number(u64),
-    /// A list: its length and what stands for its values.
+    /// A list: its length and the hash of its values.
     List(u64, Fingerprint),
     /// An instance, if it was created.
     Instance(Option<Standing>),
 }
 
-/// Stands for the values of a list. 128 bits: two lists of a run that differ do not meet in one by chance.
+/// A hash of the values of a list. With 128 bits, accidental collisions are negligible.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Fingerprint(u64, u64);
 
@@ -36,8 +36,8 @@ impl State {
         }
     }
 
-    /// The state after a call that was answered so, or `None` when this state does not answer so (it never answers
-    /// [`Answer::Refused`]). Without an answer: the state that the call leads to.
+    /// The state after `call`, or `None` if this state cannot give `answer` (no state gives [`Answer::Refused`]). Without an answer,
+    /// the call is simply applied.
     #[must_use]
     pub fn step(self, call: Call, answer: Option<&Answer>) -> Option<State> {
         match (self, call) {
@@ -64,7 +64,7 @@ impl State {
     }
 }
 
-/// The next state, if a call whose answer is this number, or no more than that it was done, may be answered so.
+/// Returns `next` if `answer` is missing, is `Done`, or equals the expected `number`.
 fn admit(next: State, answer: Option<&Answer>, number: Option<u64>) -> Option<State> {
     let admitted = match answer {
         None | Some(Answer::Done) => true,
@@ -95,7 +95,7 @@ fn step_instance(standing: Option<Standing>, call: Call, answer: Option<&Answer>
 }
 
 impl Phase {
-    /// Where an event leads, or `None` when this state does not take it.
+    /// The state after `event`, or `None` if this state has no transition for it.
     fn after(self, event: Event) -> Option<Phase> {
         match (self, event) {
             (Phase::Init, Event::Start) => Some(Phase::Running),

@@ -1,5 +1,5 @@
-//! The objects once more, in the plainest way: whole lists, one copy of each, every call carried out as it comes. What the
-//! model of the search says in a few words is held against this.
+//! A simple reference implementation of the objects: it stores whole lists and executes each call directly. Tests compare the compact
+//! model in `model.rs` with it.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Carries a call out. The answer is the fullest that there is.
+    /// Executes a call and returns the most detailed answer possible.
     pub fn perform(&mut self, object: Object, call: Call) -> Answer {
         match object.kind {
             Kind::Register | Kind::Counter => self.perform_number(object, call),
@@ -74,7 +74,7 @@ impl Objects {
     }
 }
 
-/// Whether a client may have been told `seen` where `full` is all that there is to tell.
+/// Whether `seen`, a client's possibly less detailed answer, is consistent with the complete answer `full`.
 pub fn tells(full: &Answer, call: Call, seen: &Answer) -> bool {
     match (full, seen) {
         (Answer::Values(values), Answer::Number(len)) => *len == values.len() as u64,

@@ -1,5 +1,5 @@
-//! Random histories. They are honest as they are made: clients call, one copy of the objects carries out each call at some
-//! moment in between, clients are answered or give up. A forged answer makes most of them dishonest.
+//! Generates random histories. They are linearizable (honest) by construction: a single copy of the objects executes each call between
+//! its start and its answer. Forging one answer makes most of them non-linearizable.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use crate::rng::Rng;
 /// How large a history is, and what happens in it.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Shape {
-    /// How many operations.
+    /// The number of operations in the history.
     pub operations: u64,
     /// How many clients, at least 1; each has one operation open at a time.
     pub clients: u64,
-    /// How many objects, at least 1; their kinds take turns.
+    /// The number of objects, at least 1. The kinds of object are assigned in rotation.
     pub objects: u64,
     /// The number of operations with an unknown outcome, of 1,000. Half of them take effect, now or much later.
     pub unknown_per_mille: u64,
@@ -22,7 +22,7 @@ pub struct Shape {
     pub refused_per_mille: u64,
 }
 
-/// A call on its way.
+/// A call whose client has not received the answer yet.
 struct Underway {
     object: Object,
     call: Call,
@@ -30,7 +30,7 @@ struct Underway {
     answer: Option<Answer>,
 }
 
-/// An honest history.
+/// Generates a random history that is linearizable by construction.
 ///
 /// # Panics
 /// If there is no client or no object.
@@ -38,7 +38,7 @@ pub fn honest(rng: &mut Rng, shape: Shape) -> History {
     let mut history = History::default();
     let mut objects = Objects::default();
     let mut underway: BTreeMap<u64, Underway> = BTreeMap::new();
-    // Given up, but not gone: carried out at some later time.
+    // Calls that their clients gave up, but that may still be executed later.
     let mut late: Vec<(Object, Call)> = Vec::new();
     let mut called = 0;
     while called < shape.operations || !underway.is_empty() {
@@ -132,7 +132,7 @@ fn draw_call(rng: &mut Rng, kind: Kind, unique: u64) -> Call {
     }
 }
 
-/// Clients often learn less than all: that it was done, or how long a list is.
+/// Sometimes removes detail from an answer: a number becomes `Done`, and a list becomes its length.
 fn tell_less(rng: &mut Rng, answer: Answer) -> Answer {
     let (says_little, says_len) = (rng.chance(200), rng.chance(300));
     if matches!(answer, Answer::Number(_)) && says_little {

@@ -1,11 +1,10 @@
-//! The judge that trusts only what clients saw: for each object it looks for an order that explains every answer (Wing and
-//! Gong 1993), never trying the same set of operations in the same state twice (Lowe 2017). The problem is hard in the
-//! worst case, so the search has a deadline, counted in steps: the same history gets the same verdict on every machine.
+//! The linearizability checker that trusts only what clients saw: for each object it looks for an order that explains every answer
+//! (Wing and Gong 1993), never trying the same set of operations in the same state twice (Lowe 2017). The problem is hard in the worst
+//! case, so the search has a step limit: the same history gets the same verdict on every machine.
 //!
-//! Three observations keep ordinary histories cheap. Objects are independent of each other. Operations of unknown outcome
-//! are tried last, and of two equal ones only the earlier first. A place of a list whose value some answer shows is open to
-//! no other value, and a revision of an instance that some answer shows to no other move. A list never becomes shorter, so it does not grow before
-//! all reads that saw its length have their place.
+//! Several rules keep the search cheap. Objects are checked separately. Operations with an unknown outcome are tried last, and equal
+//! ones only in call order. If an answer shows the value at a list position, or the transition to a revision, no alternative is tried
+//! there. A list never shrinks, so all reads that saw one length are ordered before the next append.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,41 +12,41 @@ use crate::check::linearizable::history::{Answer, Call, History, Kind, Object, O
 use crate::check::linearizable::model::State;
 use crate::check::violation::Violation;
 
-/// What the judge found.
+/// The result of the linearizability check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// There is an order for each object.
+    /// For each object, some order of the operations explains all answers.
     Linearizable,
-    /// There is none for this object.
+    /// For one object, no order of the operations explains all answers.
     Broken {
-        /// Which object.
+        /// The object whose history is not linearizable.
         object: Object,
         /// The operation whose answer no order explains, after the longest order that was found.
         blocked: Operation,
-        /// How many operations that order holds.
+        /// The number of operations in the longest valid order that was found.
         explained: u64,
     },
-    /// No object is broken, and the deadline came first at this object.
+    /// No violation was found, but the search reached its step limit for an object.
     Undecided {
-        /// Which object.
+        /// The first object for which the search reached its step limit.
         object: Object,
     },
 }
 
-/// How much work a judgement was.
+/// The amount of work that a linearizability check took.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Effort {
-    /// How many operations were tried as the next of an order.
+    /// How often the search tried to extend an order by one operation.
     pub steps: u64,
-    /// How many objects there were.
+    /// The number of objects that were checked.
     pub objects: u64,
 }
 
-/// Judges a history. `steps_max` is the deadline of each object: an object that meets it hides nothing that is wrong with the others.
+/// Checks whether a history is linearizable. `steps_max` is the step limit for each object; if one object reaches it, the others are still checked.
 pub fn judge(history: &History, steps_max: u64) -> (Verdict, Effort) {
     let mut objects: BTreeMap<Object, Vec<&Operation>> = BTreeMap::new();
     for operation in history.operations() {
-        // A refusal changes nothing and shows nothing. If it did change something, no order explains what others saw.
+        // Skip refused operations, which must have no effect. If one had an effect, no order explains the answers of the other operations.
         if operation.answered.as_ref().is_none_or(|answered| answered.answer != Answer::Refused) {
             objects.entry(operation.object).or_default().push(operation);
         }
@@ -69,10 +68,10 @@ pub fn judge(history: &History, steps_max: u64) -> (Verdict, Effort) {
     (undecided.unwrap_or(Verdict::Linearizable), effort)
 }
 
-/// Judges the history of a run: `false` when the deadline came first, and nothing wrong was found until then.
+/// Checks that the history of a run is linearizable. Returns `false` if the search reached its step limit without finding a violation.
 ///
 /// # Errors
-/// When no order explains it.
+/// When the history is not linearizable.
 pub fn check(history: &History, steps_max: u64) -> Result<bool, Violation> {
     match judge(history, steps_max).0 {
         Verdict::Linearizable => Ok(true),
@@ -84,18 +83,18 @@ pub fn check(history: &History, steps_max: u64) -> Result<bool, Violation> {
     }
 }
 
-/// The search for one object.
+/// The search for a valid order of the operations on one object.
 struct Search<'a> {
     object: Object,
-    /// First those that were answered, by their call; then those of unknown outcome, by their call.
+    /// The answered operations, followed by the operations with an unknown outcome. Each group is sorted by call time.
     operations: Vec<&'a Operation>,
-    /// How many were answered.
+    /// The number of answered operations.
     answered_len: usize,
-    /// For an operation of unknown outcome, the one before it with the same call.
+    /// For each operation with an unknown outcome: the previous such operation with an equal call.
     twins: Vec<Option<usize>>,
-    /// The value at each place of a list, as far as answers show it.
+    /// The value at each position of a list, as far as answers show it.
     places: BTreeMap<u64, u64>,
-    /// The number of reads that saw a list at this length and have no place yet.
+    /// For each list length: the number of reads that saw this length and are not in the order yet.
     readers: BTreeMap<u64, usize>,
     /// The phase of an instance at each revision, and the operation that led there, as far as answers show them.
     revisions: BTreeMap<u64, (Phase, Option<usize>)>,
@@ -106,7 +105,7 @@ struct Search<'a> {
     steps_max: u64,
 }
 
-/// An operation that has its place in the order, and how to take it back.
+/// A backtracking frame: an operation that was added to the order, and the state before it.
 struct Frame {
     operation: usize,
     before: State,
@@ -187,8 +186,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The first operation from `from` on that may come next, and the state that it leads to. The next one may be any that was called
-    /// before the first answer among those that have no place yet.
+    /// The first operation at or after `from` that can extend the order, and the resulting state. The operation must have been called
+    /// before the earliest answer among the operations that are not ordered yet.
     fn candidate(&mut self, state: State, from: usize) -> Option<(usize, State)> {
         let horizon = self.line.horizon(&self.operations);
         let mut at = if from < self.answered_len { self.line.call_from(from) } else { None };
@@ -216,7 +215,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// The state after this operation, unless its answer does not fit or the same was tried before.
+    /// The state after `operation`. `None` if the answers rule the operation out here, or the search has tried this combination before.
     fn attempt(&mut self, state: State, operation: usize) -> Option<State> {
         self.steps += 1;
         let Operation { call, answered, .. } = self.operations[operation];
@@ -268,7 +267,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// At which length an operation saw a list and left it.
+/// The list length that an operation saw, if it is an answered read of a list.
 fn length_seen(operation: &Operation) -> Option<u64> {
     match (
         operation.object.kind,
@@ -281,8 +280,8 @@ fn length_seen(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// The value at each place of a list, as far as answers show it. If two answers contradict each other, no order explains
-/// both, so it does not matter which of them is believed.
+/// The value at each position of a list, as far as answers show it. If two answers contradict each other, no order explains both, so
+/// it does not matter which of them is believed.
 fn shown_places(answered: &[&Operation]) -> BTreeMap<u64, u64> {
     let mut places = BTreeMap::new();
     let mut longest: &[u64] = &[];
@@ -317,12 +316,12 @@ fn shown_revisions(answered: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usiz
     revisions
 }
 
-/// The answered operations that have no place yet, in the order of their calls and in the order of their answers: two
-/// linked lists, so that an operation leaves and comes back without a move of the others.
+/// The answered operations that are not in the order yet, sorted by call time and by answer time. Both are linked lists, so removing
+/// and reinserting an operation is cheap.
 struct Line {
     calls: Links,
     answers: Links,
-    /// The operations in the order of their answers, and where each stands there.
+    /// The operations sorted by answer time. `rank` holds each operation's position in this list.
     by_answer: Vec<usize>,
     rank: Vec<usize>,
 }
@@ -344,7 +343,7 @@ impl Line {
         self.answers.from(0).map(|place| self.by_answer[place])
     }
 
-    /// When the first answer came: operations that were called later come later in any order.
+    /// The time of the earliest answer among the unordered operations. An operation called after that time cannot be next in the order.
     fn horizon(&self, operations: &[&Operation]) -> u64 {
         let first = self.first_answer().and_then(|operation| operations[operation].answered.as_ref());
         first.map_or(u64::MAX, |answered| answered.at)
@@ -369,10 +368,10 @@ impl Line {
     }
 }
 
-/// A doubly linked list of the numbers below a length, with an end in front and behind. A number that is taken out keeps its
-/// own links, so that it can be put back, last out first in (Knuth's dancing links).
+/// A doubly linked list of the numbers `0..len`, with a sentinel at each end. A removed number keeps its links, so removals can be
+/// undone in reverse order (Knuth's dancing links).
 struct Links {
-    /// Of number n at n + 1.
+    /// The forward links. The link of number n is at position n + 1; position 0 is the front sentinel.
     next: Vec<usize>,
     previous: Vec<usize>,
 }
@@ -382,7 +381,7 @@ impl Links {
         Links { next: (1..len + 3).collect(), previous: (0..len + 2).map(|n| n.saturating_sub(1)).collect() }
     }
 
-    /// The first number in the list behind `number - 1`, which is in the list or the front end.
+    /// The first number in the list that is at least `number`. Either `number` is 0, or `number - 1` must be in the list.
     fn from(&self, number: usize) -> Option<usize> {
         let next = self.next[number];
         (next < self.previous.len() - 1).then(|| next - 1)

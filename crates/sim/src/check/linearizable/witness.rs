@@ -5,7 +5,7 @@ use quorate_core::types::Index;
 
 use crate::check::violation::Violation;
 
-/// How new a state the clients have been shown.
+/// Tracks the newest state that any client has seen, to detect stale reads.
 #[derive(Debug, Default)]
 pub struct Witness {
     /// The highest index of an acknowledged write, or of a state that a read returned.
@@ -15,21 +15,21 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// What a read that begins now must see at least.
+    /// The lowest index that a read which begins now must see.
     pub fn floor(&self) -> Index {
         self.shown
     }
 
-    /// A client learned that its write stands at this index.
+    /// Records that a client's write at `index` was acknowledged.
     pub fn on_acknowledged(&mut self, index: Index) {
         self.acknowledged += 1;
         self.shown = self.shown.max(index);
     }
 
-    /// A read that began with this floor saw the state of this index.
+    /// Checks a read that returned the state at index `saw`. `floor` is the highest index that clients had seen when the read began.
     ///
     /// # Errors
-    /// When the state is older than the floor.
+    /// When the read is stale: `saw` is below `floor`.
     pub fn on_read(
         &mut self,
         who: impl std::fmt::Display,

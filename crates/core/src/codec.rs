@@ -189,11 +189,7 @@ impl Membership {
         })?;
         let id_given = from.number("the highest id given")?;
         let membership = Membership { voters, voters_outgoing, learners, promotions, addresses, id_given };
-        if membership.is_sound() {
-            Ok(membership)
-        } else {
-            Err(DecodeError::Invalid("what is said of members"))
-        }
+        if membership.is_sound() { Ok(membership) } else { Err(DecodeError::Invalid("a membership")) }
     }
 }
 
@@ -350,7 +346,7 @@ impl Reader<'_> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(DecodeError::Invalid("a yes or no")),
+            _ => Err(DecodeError::Invalid("a boolean")),
         }
     }
 
@@ -452,7 +448,7 @@ impl Reader<'_> {
                     (false, false, 0) => Ground::Silence,
                     (true, false, 0) => Ground::Operator,
                     (true, true, round) => Ground::Leader { round },
-                    _ => return Err(DecodeError::Invalid("the ground of a candidacy")),
+                    _ => return Err(DecodeError::Invalid("the reason for an election")),
                 };
                 Message::VoteRequest { last, ground }
             }

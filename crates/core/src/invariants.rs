@@ -1,6 +1,6 @@
 //! All invariants of the protocol on one page (thesis figure 3.2, and what follows from it for one node).
 //!
-//! [`check`] and [`check_step`] check everything, after every step in tests and in the simulator. `Raft::check_watermarks` is the cheap part,
+//! [`check`] and [`check_step`] check everything, after every step in tests and in the state explorer. `Raft::check_watermarks` is the cheap part,
 //! and also runs after every step in production.
 
 use std::sync::Arc;

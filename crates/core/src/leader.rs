@@ -134,6 +134,8 @@ impl Raft {
         let leader = self.role.lead_mut();
         for peer in leader.peers.values_mut() {
             peer.silent_ticks = peer.silent_ticks.saturating_add(elapsed);
+            // Forget the clock of a silent peer. If that clock was wrong, it could form a quorum with a clock that goes wrong much later.
+            peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout && !planted::is(Bug::DeadClockCounted));
         }
         // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its
         // heartbeats would keep it in office as long as the disk hangs. So it steps down if the other nodes have a quorum without it. Reads
@@ -166,9 +168,10 @@ impl Raft {
     /// entries after it may come from a deposed leader (hashicorp/raft #695).
     fn broadcast_heartbeat(&mut self) {
         let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
-        let leader = self.role.lead_mut();
+        let (led_ms, leader) = (self.led_ms(), self.role.lead_mut());
         leader.heartbeat_elapsed_ticks = 0;
         leader.round = leader.round.checked_add(1).expect("rounds are never 2^64");
+        leader.clocks.timed_round.get_or_insert((leader.round, led_ms));
         let hands_over = leader.transfer.is_some_and(|transfer| transfer.has_begun);
         let asks_promise = self.config.lease.is_some() && !hands_over;
         for (to, peer) in &leader.peers {

@@ -36,11 +36,14 @@ impl Raft {
         // If the wall clocks are behind the last timestamp, timestamps advance at half speed until the clocks catch up. Otherwise timers
         // would stop for an hour after the clocks were briefly an hour ahead. The two uptimes are halved separately: halving a small
         // difference would round to 0.
-        let slow = before + self.uptime_ms() / 2 - self.log.last_uptime_ms / 2;
+        let slow = before.saturating_add(self.uptime_ms() / 2 - self.log.last_uptime_ms / 2);
         if reached == 0 {
             return slow;
         }
-        own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(bound)).max(slow)
+        // After a pause the clock readings of the peers are old. If they held the timestamp back, a timer that the entry sets would fire early.
+        let age_ms = self.led_ms() - leader.clocks.read_after_ms;
+        let ahead_ms = if planted::is(Bug::OldClocksHoldTimeBack) { bound } else { bound.max(age_ms) };
+        own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
     }
 
     /// The time that this leader would give to an entry now, in milliseconds since 1970. None if this node does not lead.
@@ -50,9 +53,12 @@ impl Raft {
 
     /// The uptime of an entry that is created now ([`Entry::uptime_ms`](crate::entry::Entry::uptime_ms)).
     pub(crate) fn uptime_ms(&self) -> u64 {
-        let leader = self.role.lead();
-        let led_us = self.promised.clock_us.zip(leader.elected_us).map_or(0, |(now, start)| now - start);
-        leader.uptime_start_ms.saturating_add(led_us / 1_000)
+        self.role.lead().uptime_start_ms.saturating_add(self.led_ms())
+    }
+
+    /// For how many milliseconds this node has been the leader, by its monotonic clock.
+    pub(crate) fn led_ms(&self) -> u64 {
+        self.promised.clock_us.zip(self.role.lead().elected_us).map_or(0, |(now, start)| now - start) / 1_000
     }
 
     /// Sends the response to heartbeat `round`. With round 0 the response confirms no heartbeat, and only reports the state of this node.
@@ -122,7 +128,13 @@ impl Raft {
     pub(crate) fn weigh_clocks(&mut self) {
         let shown = |peer: &Progress| peer.clock.map_or(0, |shown| shown.wall_ms);
         let reached_ms = self.quorum_reached(&self.membership(), self.wall_ms, shown);
-        self.role.lead_mut().clocks.reached_ms = reached_ms;
+        let round = |peer: &Progress| peer.clock.map_or(0, |shown| shown.round);
+        let answered = self.quorum_reached(&self.membership(), u64::MAX, round);
+        let clocks = &mut self.role.lead_mut().clocks;
+        clocks.reached_ms = reached_ms;
+        if let Some((_, sent_ms)) = clocks.timed_round.take_if(|(round, _)| *round <= answered) {
+            clocks.read_after_ms = sent_ms;
+        }
     }
 
     /// Reports when the difference between a clock and those of a quorum exceeds the bound, and when it no longer does.
@@ -130,16 +142,12 @@ impl Raft {
         let bound = self.config.clock_skew_max_ms;
         let clocks = &mut self.role.lead_mut().clocks;
         let by_ms = difference(wall_ms, clocks.reached_ms);
-        let was_off = clocks.off.contains(&node);
+        let was_off = clocks.off.remove(&node);
         // Hysteresis: a wrong clock must return to within half the bound, so that a clock near the bound is not reported again and again.
         let limit = if was_off { bound / 2 } else { bound };
         let is_off = clocks.reached_ms > 0 && by_ms.unsigned_abs() > limit;
+        clocks.off.extend(is_off.then_some(node));
         if is_off != was_off {
-            if is_off {
-                clocks.off.insert(node)
-            } else {
-                clocks.off.remove(&node)
-            };
             self.out.facts.push(Fact::Clock { node, by_ms, is_off });
         }
     }

@@ -173,6 +173,12 @@ pub enum Bug {
     LevelOfTheBinary,
     /// A leader uses its own wall clock for timestamps, without regard to the clocks of the others.
     LeaderTrustsItsClock,
+    /// After a pause, the old clock readings of the peers hold back the timestamps of new entries.
+    OldClocksHoldTimeBack,
+    /// The last clock reading of a dead peer counts for ever.
+    DeadClockCounted,
+    /// The promise of a node that has lost acknowledged data counts for the leader's lease.
+    OlderCopyPromises,
     /// A leader relies on a promise for its full length, without regard to clock drift.
     LeaseIgnoresDrift,
     /// A lease is counted from the answer to a round and not from the moment at which the round was sent.

@@ -365,6 +365,9 @@ impl Raft {
                     (peer.standing, peer.features, peer.seal) = (Some(standing), features, seal);
                 }
                 self.on_loss_told(from, round, loss);
+                // A peer that has lost data may have forgotten its vote for a newer leader, so its promise gives no lease.
+                let promise_us =
+                    if loss == 0 || planted::is(Bug::OlderCopyPromises) { promise_us } else { 0 };
                 self.on_heartbeat_response(from, round, wall_ms, promise_us);
             }
             Message::Donation { prev, entries } => self.on_donation(from, term, prev, entries),

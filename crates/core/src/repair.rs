@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use crate::damage::is_meant;
 use crate::entry::Entry;
 use crate::message::Message;
+use crate::progress::Progress;
 use crate::quorum;
 use crate::raft::Raft;
 use crate::ready::{Fact, FetchFor};
@@ -151,7 +152,7 @@ impl Raft {
             (self.config.node, self.log.persisted(), &self.log, &self.repair.covered);
         let held = quorum::reached(&membership, |voter| {
             let lost = covered.get(&voter).filter(|last| log.id_at(last.index) == Some(**last));
-            let acknowledged = leader.peers.get(&voter).map_or(Index(0), |peer| peer.matched);
+            let acknowledged = leader.peers.get(&voter).map_or(Index(0), Progress::counted);
             if voter == node { persisted } else { acknowledged.max(lost.map_or(Index(0), |last| last.index)) }
         });
         let index = held.min(behind.index);

@@ -99,6 +99,10 @@ pub(crate) struct Watch {
 pub(crate) struct Clocks {
     /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
     pub(crate) reached_ms: u64,
+    /// A quorum has read its wall clocks after this time, in milliseconds since the election. It bounds the age of `reached_ms`.
+    pub(crate) read_after_ms: u64,
+    /// A heartbeat round that no quorum has answered yet, and its send time. That time becomes the next `read_after_ms`.
+    pub(crate) timed_round: Option<(u64, u64)>,
     /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Bounds the age of the responses.
     pub(crate) asked: (u64, u64),
     /// The members whose clocks were last reported as wrong.

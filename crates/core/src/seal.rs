@@ -13,6 +13,6 @@ pub fn seal(key: u128, words: [u64; 2]) -> u64 {
         reason = "its successor may change from one release of Rust to the next, and seals are kept in files"
     )]
     let mut hasher = std::hash::SipHasher::new_with_keys(low, high);
-    words.into_iter().for_each(|word| hasher.write_u64(word));
+    words.into_iter().for_each(|word| hasher.write(&word.to_le_bytes()));
     hasher.finish().max(1)
 }

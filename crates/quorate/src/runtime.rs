@@ -547,11 +547,16 @@ fn tell_clock(node: u64, whose: u64, by_ms: i64, is_off: bool) {
             node,
             whose,
             by_ms,
-            "this node's wall clock differs much from those of a quorum: check its time synchronisation (NTP, chrony). Entries \
+            "the wall clock of node {whose} differs much from those of a quorum: check its time synchronisation (NTP, chrony). Entries \
              use the time of the quorum"
         );
     } else {
-        tracing::info!(node, whose, by_ms, "this node's wall clock agrees with those of a quorum again");
+        tracing::info!(
+            node,
+            whose,
+            by_ms,
+            "the wall clock of node {whose} agrees with those of a quorum again"
+        );
     }
 }
 

@@ -342,7 +342,7 @@ impl Cluster {
     /// Puts messages on the network. Checks that no node votes twice in a term.
     fn put_on_network(&mut self, messages: Vec<Envelope>) {
         for envelope in messages {
-            let vote = if matches!(envelope.message, Message::VoteResponse { granted: true, wall_ms: 0 }) {
+            let vote = if matches!(envelope.message, Message::VoteResponse { granted: true, .. }) {
                 Some(envelope.to)
             } else if matches!(envelope.message, Message::VoteRequest { .. }) {
                 Some(envelope.from)

@@ -155,8 +155,8 @@ fn values_that_cannot_be_are_refused_by_name() {
     check(2, &[0; 8], "a node id");
     check(18, &[255; 8], "a term");
     check(34, &[255; 8], "an index");
-    check(42, &[2], "a yes or no");
-    check(43, &[0], "the ground of a candidacy");
+    check(42, &[2], "a boolean");
+    check(43, &[0], "the reason for an election");
     let voters: [&[u8]; 4] = [
         &[0, 0, 0, 0, 0, 0],
         &[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
@@ -182,7 +182,7 @@ fn values_that_cannot_be_are_refused_by_name() {
         let mut bytes = BytesMut::new();
         said_of_strangers.encode(&mut bytes);
         let decoded = Membership::decode(&mut bytes.freeze());
-        assert_eq!(decoded, Err(DecodeError::Invalid("what is said of members")), "{said_of_strangers:?}");
+        assert_eq!(decoded, Err(DecodeError::Invalid("a membership")), "{said_of_strangers:?}");
     }
 }
 

@@ -247,6 +247,29 @@ fn a_lost_state_tells_what_is_committed() {
     );
 }
 
+/// Regression test: the acknowledgement of a node that is behind helped to commit, together with the report of a lost snapshot.
+#[test]
+fn a_lost_state_commits_nothing_with_a_node_that_is_behind() {
+    let commit = |loss_number| {
+        let mut cluster = Cluster::of_terms(&[&[1; 4][..]; 5]);
+        cluster.step(1, Input::Campaign);
+        while cluster.raft(1).role() != Role::Leader {
+            assert!(cluster.deliver_one());
+        }
+        let (term, mut answer) = (cluster.raft(1).term().0, crate::cluster::heartbeat_answer(0, 0));
+        if let Message::HeartbeatResponse { loss, .. } = &mut answer {
+            *loss = loss_number;
+        }
+        cluster.ask(2, 1, term, answer);
+        cluster.ask(2, 1, term, Message::AppendResponse { matched: Index(4) });
+        let state_behind = Some(EntryId::new(1, 4));
+        cluster.ask(3, 1, term, Message::RepairRequest { wanted: Vec::new(), state_behind });
+        cluster.raft(1).commit_index()
+    };
+    assert_eq!(commit(0), Index(4));
+    assert!(commit(7) < Index(4));
+}
+
 /// T91: repair must not displace replication. A damaged node that gets no answers asks less and less often, each time one peer for a
 /// limited number of entries.
 #[test]

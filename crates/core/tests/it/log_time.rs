@@ -155,3 +155,26 @@ fn a_vote_shows_the_voters_clock() {
     let noop = &cluster.node(1).written.entries[1];
     assert_eq!(noop.timestamp_ms, NOON_MS);
 }
+
+/// Regression test: after an entry with the highest timestamp, each leader panicked with an overflow, also after a restart (Q30).
+#[test]
+fn the_highest_timestamp_stops_no_leader() {
+    let mut cluster = Cluster::new(1);
+    cluster.step(1, Input::Clock { monotonic_us: 0 });
+    cluster.elect(1);
+    cluster.step(1, Input::Tick { elapsed: 1, wall_ms: u64::MAX });
+    assert_eq!(time_of_entry(&mut cluster, u64::MAX), u64::MAX);
+    cluster.step(1, Input::Clock { monotonic_us: 1_000_000 });
+    assert_eq!(time_of_entry(&mut cluster, NOON_MS), u64::MAX);
+}
+
+/// A pause moves the upper limit by its length and no further, so a wrong clock of the leader still has no effect.
+#[test]
+fn after_a_pause_a_wrong_clock_gains_only_the_length_of_the_pause() {
+    let mut cluster = Cluster::new(3);
+    cluster.step(1, Input::Clock { monotonic_us: 7_000_000 });
+    (1..=3).for_each(|number| cluster.step(number, Input::Tick { elapsed: 1, wall_ms: NOON_MS }));
+    cluster.elect(1);
+    cluster.step(1, Input::Clock { monotonic_us: 27_000_000 });
+    assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), NOON_MS + 20_000);
+}

@@ -1,11 +1,11 @@
-//! Checks that the timestamp of an entry is ahead of a quorum's clocks by at most the allowed skew. So a minority of wrong clocks
+//! Checks that the timestamp of an entry is ahead of a quorum's clocks by at most the allowed skew, or the length of a pause. So a minority of wrong clocks
 //! cannot move the time of the log.
 
 use std::collections::BTreeMap;
 
 use quorate_core::config::Config;
 use quorate_core::entry::{Entry, Membership};
-use quorate_core::types::{EntryId, NodeId};
+use quorate_core::types::{EntryId, NodeId, Term};
 
 use super::violation::{Seen, Violation};
 
@@ -21,6 +21,8 @@ pub struct LogTime {
     /// The highest value of `timestamp_ms - uptime_ms / 2` in any entry. While the log's time is ahead of the clocks, it advances at
     /// half the speed of the uptime, so this value must not grow.
     start_ms: u64,
+    /// The uptime of the first entry of each term.
+    elected_ms: BTreeMap<Term, u64>,
     /// How far an entry's timestamp may be ahead of a quorum's clocks, in milliseconds.
     bound_ms: u64,
 }
@@ -28,7 +30,14 @@ pub struct LogTime {
 impl Default for LogTime {
     fn default() -> LogTime {
         let bound_ms = Config::new(NodeId::new(1)).clock_skew_max_ms;
-        LogTime { shown: BTreeMap::new(), newest_ms: 0, times: BTreeMap::new(), start_ms: 0, bound_ms }
+        LogTime {
+            shown: BTreeMap::new(),
+            newest_ms: 0,
+            times: BTreeMap::new(),
+            start_ms: 0,
+            elected_ms: BTreeMap::new(),
+            bound_ms,
+        }
     }
 }
 
@@ -53,7 +62,10 @@ impl LogTime {
         let reached = in_force.map(|membership| self.reached_by_quorum(membership)).max().unwrap_or(0);
         for entry in own {
             let start_ms = entry.timestamp_ms.saturating_sub(entry.uptime_ms / 2);
-            if entry.timestamp_ms > reached.saturating_add(self.bound_ms) && start_ms > self.start_ms {
+            // Paused nodes do not read their clocks, so a leader may add the length of a pause. No pause is longer than its term.
+            let elected_ms = *self.elected_ms.entry(seen.term).or_insert(entry.uptime_ms);
+            let ahead_ms = self.bound_ms.max(entry.uptime_ms.saturating_sub(elected_ms));
+            if entry.timestamp_ms > reached.saturating_add(ahead_ms) && start_ms > self.start_ms {
                 let by_ms = entry.timestamp_ms - reached;
                 let what =
                     format!("{} gave {} a time {by_ms} ms ahead: {:?}", seen.node, entry.id, self.shown);

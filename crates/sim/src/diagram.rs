@@ -69,8 +69,14 @@ impl Diagram {
         self.steps.push_back((at_us, step));
     }
 
-    /// Draws the newest `rows_max` rows for a cluster of `nodes` nodes. Long sequences of heartbeats are collapsed.
+    /// Draws the newest `rows_max` rows for `nodes` initial nodes and the nodes that joined. Long sequences of heartbeats are collapsed.
     pub fn draw(&self, nodes: usize, rows_max: usize) -> Vec<String> {
+        let highest = self.steps.iter().filter_map(|(_, step)| match step {
+            Step::Node { node, .. } => Some(*node),
+            Step::Message { from, to, .. } => Some(*from.max(to)),
+            Step::Client { .. } | Step::World { .. } => None,
+        });
+        let nodes = highest.map(|node| column(node) / COLUMN_WIDTH + 1).fold(nodes, usize::max);
         let mut rows: Vec<String> = Vec::new();
         let mut quiet: Vec<String> = Vec::new();
         for (at_us, step) in &self.steps {
@@ -174,3 +180,17 @@ const TIME_WIDTH: usize = 14;
 const STEPS_LEN_MAX: usize = 4_000;
 /// The longest sequence of heartbeat rows that is drawn without being collapsed.
 const QUIET_ROWS_MAX: usize = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::{Diagram, NodeId};
+
+    /// Regression test: `quorate-sim replay` panicked for each run in which a node had joined.
+    #[test]
+    fn a_node_that_joined_gets_a_column() {
+        let mut diagram = Diagram::default();
+        diagram.node(0, NodeId::new(5), "starts".into());
+        let rows = diagram.draw(3, 10);
+        assert!(rows[0].contains("n5") && rows[1].ends_with("n5 starts"), "{rows:?}");
+    }
+}

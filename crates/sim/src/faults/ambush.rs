@@ -142,7 +142,7 @@ impl Ambush {
             }
         }
         let promises_nothing = scene.profile.limits.leases.without;
-        voters.sort_by_key(|node| (node.get() != promises_nothing, self.rng.next_u64()));
+        voters.sort_by_cached_key(|node| (node.get() != promises_nothing, self.rng.next_u64()));
         if self.rng.chance(250) {
             voters.rotate_left(1);
         }

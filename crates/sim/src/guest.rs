@@ -25,16 +25,26 @@ pub(crate) struct Invitation {
     pub(crate) show_reply: fn(&Bytes) -> String,
 }
 
-/// Makes a fresh state machine, or restores one from a snapshot.
-pub(crate) type MakeMachine = dyn Fn(Option<&[u8]>) -> io::Result<Machine> + Send + Sync;
+impl Invitation {
+    /// Formats a command as text. `None` is a call of `wake`.
+    pub(crate) fn show(&self, command: Option<&Bytes>) -> String {
+        command.map_or_else(|| "wake()".to_owned(), self.show_command)
+    }
+}
 
-/// A user's state machine, as a function that applies an encoded command.
-pub(crate) type Machine = Box<dyn FnMut(&Context, &Bytes) -> Done + Send>;
+/// Makes a fresh state machine, or restores one from a snapshot. Also returns the time of its next timer.
+pub(crate) type MakeMachine = dyn Fn(Option<&[u8]>) -> io::Result<(Machine, Option<u64>)> + Send + Sync;
+
+/// A user's state machine, as a function that applies an encoded command. With `None` it calls `wake`.
+pub(crate) type Machine = Box<dyn FnMut(&Context, Option<&Bytes>) -> Done + Send>;
 
 /// The result of applying one command to the user's state machine.
+#[derive(Default)]
 pub(crate) struct Done {
-    /// The encoded reply to the command.
-    pub(crate) reply: Bytes,
+    /// The encoded reply to the command; `None` after `wake`.
+    pub(crate) reply: Option<Bytes>,
+    /// The time of the next timer after the command.
+    pub(crate) wake_at_ms: Option<u64>,
     /// The snapshot of the state after the command.
     pub(crate) snapshot: Bytes,
     /// The bytes by which states are compared: the snapshot, or the output of the user's `state` closure.
@@ -56,6 +66,8 @@ pub(crate) struct Guest {
     /// Where the state machine runs, for example a node's name. Used in panic messages.
     place: String,
     machine: Machine,
+    /// The time of the next timer of the state machine.
+    pub(crate) wake_at_ms: Option<u64>,
     /// The snapshot after the last command; none before the first.
     snapshot: Option<Bytes>,
     /// The result of each applied command, for the comparison between nodes.
@@ -67,10 +79,12 @@ pub(crate) struct Guest {
 pub(crate) struct Told {
     /// The context of the log entry that carried the command.
     pub(crate) context: Context,
-    /// The encoded command.
-    pub(crate) command: Bytes,
-    /// The encoded reply to the command.
-    pub(crate) reply: Bytes,
+    /// The encoded command; `None` for a call of `wake`.
+    pub(crate) command: Option<Bytes>,
+    /// The encoded reply to the command; `None` after `wake`.
+    pub(crate) reply: Option<Bytes>,
+    /// The time of the next timer after the command.
+    pub(crate) wake_at_ms: Option<u64>,
     /// The hash of the state after the command.
     pub(crate) state_hash: u64,
     /// The first bytes of the state after the command, for failure messages.
@@ -96,27 +110,28 @@ impl Wishes {
 impl Guest {
     /// Creates the user's state machine in its initial state.
     pub(crate) fn new(invitation: Invitation, place: String) -> Guest {
-        let machine = (invitation.machine)(None).expect("only a snapshot can fail to be read");
-        Guest { invitation, place, machine, snapshot: None, told: Vec::new() }
+        let (machine, wake_at_ms) = (invitation.machine)(None).expect("only a snapshot can fail to be read");
+        Guest { invitation, place, machine, wake_at_ms, snapshot: None, told: Vec::new() }
     }
 
-    /// Applies a command and returns the reply.
+    /// Applies a command and returns the reply. With `None` it calls `wake`, which has no reply.
     ///
     /// # Panics
     /// If the state machine panics. The node, the entry and the command are added to the panic message.
-    pub(crate) fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes {
+    pub(crate) fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> Option<Bytes> {
         let done = catch_unwind(AssertUnwindSafe(|| (self.machine)(context, command)));
-        let Done { reply, snapshot, state, broken } = done.unwrap_or_else(|panic| {
-            let shown = (self.invitation.show_command)(command);
+        let Done { reply, wake_at_ms, snapshot, state, broken } = done.unwrap_or_else(|panic| {
+            let shown = self.invitation.show(command);
             let message = words::panic(panic.as_ref());
             let text =
                 format!("{message}\n  the machine of {}, at {}, applying {shown}", self.place, context.entry);
             resume_unwind(Box::new(text))
         });
-        self.snapshot = Some(snapshot);
+        (self.snapshot, self.wake_at_ms) = (Some(snapshot), wake_at_ms);
         self.told.push(Told {
             context: context.clone(),
-            command: command.clone(),
+            command: command.cloned(),
+            wake_at_ms,
             reply: reply.clone(),
             state_hash: hash_bytes(HASH_START, &state),
             state_shown: Bytes::copy_from_slice(&state[..state.len().min(STATE_SHOWN_BYTES_MAX)]),
@@ -145,7 +160,7 @@ impl Guest {
     /// # Errors
     /// When the state machine cannot read the snapshot.
     pub(crate) fn restore(&mut self, snapshot: Option<Bytes>) -> io::Result<()> {
-        self.machine = (self.invitation.machine)(snapshot.as_deref())?;
+        (self.machine, self.wake_at_ms) = (self.invitation.machine)(snapshot.as_deref())?;
         self.snapshot = snapshot;
         Ok(())
     }

@@ -53,17 +53,26 @@ impl StateMachine for Host {
 
     fn apply(&mut self, context: &Context, command: Carried<Append>) -> Carried<Appended> {
         let guest = match (&mut self.guest, &command.guest) {
-            (Some(guest), Some(command)) => Some(guest.apply(context, command)),
+            (Some(guest), Some(command)) => guest.apply(context, Some(command)),
             (None, _) | (_, None) => None,
         };
         Carried { own: self.ledger.apply(context, command.own), guest }
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        self.ledger.wake_at_ms()
+        let guest = self.guest.as_ref().and_then(|guest| guest.wake_at_ms);
+        self.ledger.wake_at_ms().into_iter().chain(guest).min()
     }
 
     fn wake(&mut self, context: &Context) {
+        let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= context.timestamp_ms);
+        if let Some(guest) = self.guest.as_mut().filter(|guest| is_due(guest.wake_at_ms)) {
+            guest.apply(context, None);
+            if !is_due(self.ledger.wake_at_ms()) {
+                return;
+            }
+        }
+        // If no timer is due at all, the ledger's assertions report the wrong call.
         self.ledger.wake(context);
     }
 

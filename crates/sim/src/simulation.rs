@@ -24,6 +24,7 @@ use crate::world::{Report, World};
 /// - a client receives the reply that the nodes computed for its command;
 /// - a fresh machine that replays the log gives the same replies and has the same states;
 /// - so does a machine that is restored from its own snapshot again and again;
+/// - timers fire as in a real cluster, these rules also hold for `wake`, and a restored machine has the same next timer;
 /// - commands and replies are unchanged after encoding and decoding;
 /// - the [`invariant`](Self::invariant), after each command;
 /// - and all rules of the engine itself.
@@ -229,10 +230,11 @@ where
                 machine.restore(&mut snapshot)?;
             }
             let (state, invariant) = (state.clone(), invariant.clone());
+            let wake_at_ms = machine.wake_at_ms();
             let machine: Machine = Box::new(move |context, command| {
                 apply(&mut machine, context, command, state.as_deref(), invariant.as_deref())
             });
-            Ok(machine)
+            Ok((machine, wake_at_ms))
         };
         Invitation {
             machine: Arc::new(machine),
@@ -266,29 +268,20 @@ impl fmt::Display for Failure {
 fn apply<S: StateMachine>(
     machine: &mut S,
     context: &Context,
-    bytes: &Bytes,
+    command: Option<&Bytes>,
     state: Option<&Look<S, String>>,
     invariant: Option<&Look<S, Result<(), String>>>,
 ) -> Done {
-    let mut broken = None;
-    let mut breaks = |rule, what| broken = Some(Broken { rule, what });
-    let command = match S::Command::decode(bytes) {
-        Ok(command) => command,
-        Err(error) => {
-            breaks(COMMAND_RULE, error.to_string());
-            let nothing = Bytes::new();
-            return Done { reply: nothing.clone(), snapshot: nothing.clone(), state: nothing, broken };
+    let reply = match command.map(|bytes| decoded(COMMAND_RULE, bytes)) {
+        Some(Ok(command)) => Some(encoded(&machine.apply(context, command))),
+        Some(Err(broken)) => return Done { broken: Some(broken), ..Done::default() },
+        None => {
+            machine.wake(context);
+            None
         }
     };
-    if encoded(&command) != *bytes {
-        breaks(COMMAND_RULE, "written once more, its bytes differ".into());
-    }
-    let reply = encoded(&machine.apply(context, command));
-    match S::Reply::decode(&reply) {
-        Ok(decoded) if encoded(&decoded) == reply => {}
-        Ok(_) => breaks(REPLY_RULE, "written once more, its bytes differ".into()),
-        Err(error) => breaks(REPLY_RULE, error.to_string()),
-    }
+    let mut broken = reply.as_ref().and_then(|reply| decoded::<S::Reply>(REPLY_RULE, reply).err());
+    let mut breaks = |rule, what| broken = Some(Broken { rule, what });
     let mut snapshot = Vec::new();
     if let Err(error) = machine.snapshot(FEATURE_LEVEL_MIN)(&mut snapshot) {
         breaks("a snapshot can be written", error.to_string());
@@ -298,7 +291,16 @@ fn apply<S: StateMachine>(
     }
     let snapshot = Bytes::from(snapshot);
     let state = state.map_or_else(|| snapshot.clone(), |state| state(machine).into());
-    Done { reply, snapshot, state, broken }
+    Done { reply, wake_at_ms: machine.wake_at_ms(), snapshot, state, broken }
+}
+
+/// Decodes a command or a reply, and checks that encoding it again gives the same bytes.
+fn decoded<C: Codec>(rule: &'static str, bytes: &Bytes) -> Result<C, Broken> {
+    match C::decode(bytes) {
+        Ok(value) if encoded(&value) == *bytes => Ok(value),
+        Ok(_) => Err(Broken { rule, what: "written once more, its bytes differ".into() }),
+        Err(error) => Err(Broken { rule, what: error.to_string() }),
+    }
 }
 
 fn encoded<C: Codec>(value: &C) -> Bytes {

@@ -60,10 +60,10 @@ impl Guests {
     /// When the client's reply differs from the reply that the nodes computed.
     pub(crate) fn on_acknowledged(&self, client: &str, index: Index, reply: &Bytes) -> Result<(), Violation> {
         let (node, told) = self.first.get(&index).expect("what is acknowledged was applied by some node");
-        if told.reply == *reply {
+        if told.reply.as_ref() == Some(reply) {
             return Ok(());
         }
-        let (replied, was_told) = (self.reply(&told.reply), self.reply(reply));
+        let (replied, was_told) = (self.reply(told.reply.as_ref()), self.reply(Some(reply)));
         let what = format!("{client} was told {was_told}, and {node} replied {replied}");
         Err(self.violation("an acknowledged reply is the one that the log gives", told, &what))
     }
@@ -80,7 +80,7 @@ impl Guests {
         for (place, (node, told)) in self.first.values().enumerate() {
             let (node, index) = (node.to_string(), told.context.entry.index);
             for guest in [&mut alone, &mut restored] {
-                guest.apply(&told.context, &told.command);
+                guest.apply(&told.context, told.command.as_ref());
             }
             let again = |guest: &Guest| guest.told_from(place).first().cloned();
             let expect = "each command that is applied is told";
@@ -100,6 +100,13 @@ impl Guests {
                     let what = format!("after it, the machine does not take its own snapshot: {error}");
                     self.violation("a snapshot can be restored", told, &what)
                 })?;
+                if restored.wake_at_ms != told.wake_at_ms {
+                    let what = format!(
+                        "`wake_at_ms` is {:?}, and {:?} after `restore`",
+                        told.wake_at_ms, restored.wake_at_ms
+                    );
+                    return Err(self.violation("a snapshot keeps the timers", told, &what));
+                }
             }
         }
         Ok(())
@@ -107,7 +114,7 @@ impl Guests {
 
     /// A line of the trace about one command.
     pub(crate) fn describe(&self, told: &Told) -> String {
-        let (command, reply) = ((self.invitation.show_command)(&told.command), self.reply(&told.reply));
+        let (command, reply) = (self.invitation.show(told.command.as_ref()), self.reply(told.reply.as_ref()));
         format!("{} {command} -> {reply}", told.context.entry)
     }
 
@@ -120,12 +127,19 @@ impl Guests {
     ) -> Result<(), Violation> {
         let ((who, one), (other, two)) = (first, second);
         if one.reply != two.reply {
-            let (one_reply, two_reply) = (self.reply(&one.reply), self.reply(&two.reply));
+            let (one_reply, two_reply) = (self.reply(one.reply.as_ref()), self.reply(two.reply.as_ref()));
             let what = format!("{who} replied {one_reply}, {other} replied {two_reply}");
             return Err(self.violation(rules[0], one, &what));
         }
+        if one.wake_at_ms != two.wake_at_ms {
+            let what = format!(
+                "`wake_at_ms` of {who} is {:?}, that of {other} {:?}",
+                one.wake_at_ms, two.wake_at_ms
+            );
+            return Err(self.violation(rules[1], one, &what));
+        }
         if one.state_hash != two.state_hash {
-            let reply = self.reply(&one.reply);
+            let reply = self.reply(one.reply.as_ref());
             let (one_state, two_state) = (state(&one.state_shown), state(&two.state_shown));
             let what = format!(
                 "both replied {reply}, but\n  {who} then had {one_state}\n  {other} then had {two_state}"
@@ -135,13 +149,13 @@ impl Guests {
         Ok(())
     }
 
-    fn reply(&self, reply: &Bytes) -> String {
-        (self.invitation.show_reply)(reply)
+    fn reply(&self, reply: Option<&Bytes>) -> String {
+        reply.map_or_else(|| "nothing".to_owned(), self.invitation.show_reply)
     }
 
     /// The broken rule at this command, with the commands before it.
     fn violation(&self, rule: &'static str, told: &Told, what: &str) -> Violation {
-        let command = (self.invitation.show_command)(&told.command);
+        let command = self.invitation.show(told.command.as_ref());
         let mut text = format!("at {}, {command}: {what}", told.context.entry);
         let before = self.first.range(..told.context.entry.index).rev().take(BEFORE_SHOWN);
         let before: Vec<_> = before.map(|(_, (_, told))| self.describe(told)).collect();

@@ -32,6 +32,12 @@ enum Mistake {
     LossyCommand,
     /// Decoding a reply fails if its count is 7.
     LossyReply,
+    /// `wake` changes the state differently on each instance of the state machine.
+    WakeOfItsOwn,
+    /// `wake_at_ms` differs between instances of the state machine.
+    TimerOfItsOwn,
+    /// `restore` loses the timer.
+    TimerForgotten,
 }
 
 /// The test state machine: a jar to which each command adds coins.
@@ -41,6 +47,8 @@ struct Jar {
     coins: u64,
     commands: u64,
     secret: u64,
+    /// When the jar is emptied next; 0 before the first command. The timer repeats for ever.
+    empty_at_ms: u64,
 }
 
 /// Puts coins into the jar.
@@ -61,7 +69,8 @@ impl StateMachine for Jar {
     type Command = Put;
     type Reply = Count;
 
-    fn apply(&mut self, _context: &Context, put: Put) -> Count {
+    fn apply(&mut self, context: &Context, put: Put) -> Count {
+        self.empty_at_ms = context.timestamp_ms + put.coins;
         self.coins += put.coins;
         self.commands += 1;
         assert!(self.mistake != Mistake::Panics || self.commands < 5, "the jar is full");
@@ -71,9 +80,20 @@ impl StateMachine for Jar {
         Count { commands: self.commands + shown, refuses_seven: self.mistake == Mistake::LossyReply }
     }
 
+    fn wake_at_ms(&self) -> Option<u64> {
+        let own = if self.mistake == Mistake::TimerOfItsOwn { self.number % 2 } else { 0 };
+        (self.empty_at_ms > 0).then_some(self.empty_at_ms + own)
+    }
+
+    fn wake(&mut self, context: &Context) {
+        assert!((1..=context.timestamp_ms).contains(&self.empty_at_ms), "the timer is due");
+        self.empty_at_ms = context.timestamp_ms + 20;
+        self.coins = if self.mistake == Mistake::WakeOfItsOwn { self.number % 2 } else { 0 };
+    }
+
     fn snapshot(&self, _level: u16) -> Snapshot {
         let commands = if self.mistake == Mistake::HalfASnapshot { 0 } else { self.commands };
-        let words = [self.coins, commands, self.secret];
+        let words = [self.coins, commands, self.secret, self.empty_at_ms];
         Box::new(move |out| words.iter().try_for_each(|word| out.write_all(&word.to_le_bytes())))
     }
 
@@ -81,10 +101,13 @@ impl StateMachine for Jar {
         if self.mistake == Mistake::NoRestore {
             return Err(io::Error::other("not now"));
         }
-        for field in [&mut self.coins, &mut self.commands, &mut self.secret] {
+        for field in [&mut self.coins, &mut self.commands, &mut self.secret, &mut self.empty_at_ms] {
             let mut word = [0; 8];
             source.read_exact(&mut word)?;
             *field = u64::from_le_bytes(word);
+        }
+        if self.mistake == Mistake::TimerForgotten {
+            self.empty_at_ms = 0;
         }
         Ok(())
     }
@@ -122,7 +145,7 @@ fn jars(mistake: Mistake) -> Simulation<Jar> {
     let made = Arc::new(AtomicU64::new(0));
     let jar = move || {
         let number = made.fetch_add(1, Ordering::Relaxed);
-        Jar { mistake, number, coins: 0, commands: 0, secret: 0 }
+        Jar { mistake, number, coins: 0, commands: 0, secret: 0, empty_at_ms: 0 }
     };
     let put =
         move |chance: &mut Rng| Put { coins: chance.below(1000), forgets: mistake == Mistake::LossyCommand };
@@ -141,8 +164,18 @@ fn check(mistake: Mistake, exit_code: u8, rule: &str) -> Failure {
 fn a_sound_machine_holds() {
     let report = jars(Mistake::None).run().expect("it is sound");
     assert!(report.acknowledged > 500, "clients get answers: {report:?}");
-    let kills = ["kill", "power loss of one", "partition"].map(|fault| report.counters.get(fault));
+    let kills = ["kill", "power loss", "partition"].map(|fault| report.counters.get(fault));
     assert!(kills.iter().flatten().count() > 1, "faults happen: {:?}", report.counters);
+}
+
+/// Regression test: the simulator never called `wake_at_ms` and `wake` of a user's state machine, and reported success.
+#[test]
+fn mistakes_in_timers_are_caught() {
+    check(Mistake::WakeOfItsOwn, 11, "wake(): both replied nothing");
+    check(Mistake::TimerOfItsOwn, 11, "`wake_at_ms` of ");
+    let forgetful = jars(Mistake::TimerForgotten).state(|jar| jar.commands.to_string());
+    let rule = |seed| forgetful.replay(seed, TraceMode::Off).0.rule().to_owned();
+    assert!((1..=8).any(|seed| rule(seed) == "a snapshot keeps the timers"));
 }
 
 #[test]

@@ -331,7 +331,7 @@ where
         };
         let receive = async {
             // The core relies on this: after a frame of the new connection no frame of the older one arrives.
-            if let Some(older) = older {
+            if let Some(older) = &older {
                 older.cancelled().await;
             }
             self.receive(peer, is_member, &mut stream).await
@@ -343,6 +343,11 @@ where
             error = receive => error,
             error = told => error,
         };
+        // The next connection waits only for this one. So this one must not end while the older connection can still deliver a frame.
+        drop(stream);
+        if let Some(older) = older {
+            older.cancelled().await;
+        }
         shared.unregister(peer, lane, number);
         // A peer that is killed while it writes leaves half a frame. That is a normal end, not damage.
         let cut = matches!(error, LinkError::Frame(FrameError::Truncated { .. }));

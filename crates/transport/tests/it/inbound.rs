@@ -187,6 +187,8 @@ async fn nothing_of_an_older_connection_arrives_after_the_newer_one() {
     let (mut older, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     older.write_all(&bytes_of(&[frame(98, "older")])).await.expect("accepted");
     two.gate.wait();
+    // A connection in between ends before the first one has ended. The newest connection must wait for both.
+    let _between = call(listener.local_addr(), &hello(identity(1), 2)).await;
     let (mut newer, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     newer.write_all(&bytes_of(&[frame(1, "newer")])).await.expect("accepted");
     let early = tokio::time::timeout(Duration::from_millis(100), two.frames()).await;

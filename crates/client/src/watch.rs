@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
 use quorate_api::feed::{Event, EventFilter, Position};
-use quorate_api::problem::{Problem, ProblemCode};
+use quorate_api::problem::{Fate, Problem, ProblemCode};
 use serde::Deserialize;
 
 use crate::calls::{call, with_query};
@@ -63,6 +63,7 @@ impl Watch {
     ///
     /// # Errors
     /// `Refused` with the code `compacted`: the events after the position are no longer kept. Read the present state, and watch from now on.
+    /// `Malformed`: the next event cannot be parsed. It is not skipped.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -101,8 +102,17 @@ impl Watch {
                     let (endpoint, status) = (endpoint.to_owned(), problem.meaning().status);
                     return Err(ClientError::Refused { endpoint, status, problem: Box::new(problem) });
                 }
-                // Reconnect: the node has ended the stream, or has sent data that this client cannot parse (it may be a newer version).
-                Some(Ok(Data::End(_)) | Err(_)) => self.open = None,
+                // A newer node may send an event that this client cannot parse. The position must not move past it.
+                Some(Err(error)) if self.ready.is_empty() => {
+                    self.open = None;
+                    let (endpoint, detail) = (endpoint.to_owned(), format!("invalid event: {error}"));
+                    return Err(ClientError::Malformed { endpoint, detail, fate: Fate::NotAccepted });
+                }
+                // Deliver the events that were parsed, then reconnect after them.
+                Some(Ok(Data::End(_)) | Err(_)) => {
+                    self.open = None;
+                    break;
+                }
             }
         }
         Ok(())

@@ -514,3 +514,15 @@ async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer()
         tokio::join!(pipeline.submit(BatchLine::default()), pipeline.submit(BatchLine::default()));
     assert!(one.is_ok() && matches!(other, Err(ClientError::Unknown { .. })), "{one:?} {other:?}");
 }
+
+/// Regression test: the client skipped an event that it could not parse, and continued after it without an error.
+#[tokio::test]
+async fn a_watch_does_not_skip_an_event_that_it_cannot_parse() {
+    let feed = "id: 1f0c22ab-12.0\n\ndata: {\"newer\":1}\n\nid: 1f0c22ab-14.0\n\n";
+    let end = Deed::Answer(410, problem("compacted", "not_accepted"));
+    let fake = Fake::start(vec![Deed::Answer(200, feed.into()), end]).await;
+    let mut watch = client(&[&fake]).watch(EventFilter::default(), None);
+    let error = watch.next().await.expect_err("there is no valid event");
+    assert!(matches!(error, ClientError::Malformed { .. }), "{error}");
+    assert_eq!(watch.position(), "1f0c22ab-12.0".parse().ok());
+}

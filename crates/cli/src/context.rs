@@ -122,7 +122,7 @@ const GUESS: &str = "did you mean";
 
 /// A hint with the most similar name and a list of names. `None` if the word is a known name.
 fn similar(word: &str, known: &[String], kind: &str, said: &str) -> Option<String> {
-    if known.iter().any(|name| name == word) {
+    if known.is_empty() || known.iter().any(|name| name == word) {
         return None;
     }
     let list = known.iter().take(12).map(String::as_str).collect::<Vec<_>>().join(", ");

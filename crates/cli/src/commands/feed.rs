@@ -105,6 +105,7 @@ pub(crate) async fn hooks(context: &mut Context, command: HookCommand) -> Result
             // Without `--of` and `--state`, an existing hook keeps its filter.
             let filter = match (of.is_none() && state.is_none(), present(context, &name).await) {
                 (true, Ok(before)) => before.filter,
+                (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
                 _ => filter(of.as_deref(), state)?,
             };
             warn_of_unknown_names(context, &filter).await;

@@ -22,11 +22,7 @@ pub(crate) async fn take(context: &mut Context, arguments: TakeArgs) -> Result<E
     let take = Take { state, event, condition, data };
     let outcome = match context.client.take(&machine, &take, wait.unwrap_or_default(), &options).await {
         Ok(outcome) => outcome,
-        Err(error) => {
-            let failure = context.explain(Failure::of_write(error), &machine).await;
-            let is_unknown = failure.exit == Exit::Unknown;
-            return Err(if is_unknown { failure.hint(Repetition::advice(&key)) } else { failure });
-        }
+        Err(error) => return Err(with_key(context.explain(Failure::of_write(error), &machine).await, &key)),
     };
     if !context.output.is_table() {
         context.output.value(&outcome).map_err(Failure::after_the_answer)?;
@@ -65,11 +61,7 @@ pub(crate) async fn transact(context: &mut Context, arguments: TransactArgs) -> 
     let (key, options) = repetition.options();
     let outcome = match context.client.transact(&transaction, &options).await {
         Ok(outcome) => outcome,
-        Err(error) => {
-            let failure = Failure::of_write(error);
-            let is_unknown = failure.exit == Exit::Unknown;
-            return Err(if is_unknown { failure.hint(Repetition::advice(&key)) } else { failure });
-        }
+        Err(error) => return Err(with_key(Failure::of_write(error), &key)),
     };
     if !context.output.is_table() {
         context.output.value(&outcome).map_err(Failure::after_the_answer)?;
@@ -93,6 +85,11 @@ pub(crate) async fn transact(context: &mut Context, arguments: TransactArgs) -> 
     Ok(outcome.meaning().exit)
 }
 
+/// If the outcome of a write is unknown, tells the user how to repeat it safely.
+fn with_key(failure: Failure, key: &str) -> Failure {
+    if failure.exit == Exit::Unknown { failure.hint(Repetition::advice(key)) } else { failure }
+}
+
 fn step_row((step, outcome): (&TransactionStep, &StepOutcome)) -> Vec<String> {
     let (what, state, revision) = match outcome {
         StepOutcome::Created(created) => ("created", &created.state, created.revision),
@@ -106,11 +103,13 @@ fn step_row((step, outcome): (&TransactionStep, &StepOutcome)) -> Vec<String> {
 pub(crate) async fn delete(context: &mut Context, arguments: DeleteArgs) -> Result<Exit, Failure> {
     let DeleteArgs { target, force, reason, repetition } = arguments;
     let (machine, id) = target::split(&target)?;
-    let (_, options) = repetition.options();
-    let Some(id) = id else { return delete_machine(context, &machine, &options).await };
+    let (key, options) = repetition.options();
+    let Some(id) = id else {
+        return delete_machine(context, &machine, &options).await.map_err(|failure| with_key(failure, &key));
+    };
     let deletion = match context.client.delete(&machine, &id, reason.as_deref(), &options).await {
         Ok(deletion) => deletion,
-        Err(error) => return Err(context.explain(Failure::of_write(error), &machine).await),
+        Err(error) => return Err(with_key(context.explain(Failure::of_write(error), &machine).await, &key)),
     };
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(Failure::after_the_answer)?;

@@ -17,7 +17,8 @@ pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F
     match permitted(enclosed(test)) {
         None => {}
         Some(Place::Inside) => {
-            let bounded = async { tokio::time::timeout(RUN_MAX, body()).await };
+            let long = Duration::from_secs(60 * crate::random::setting("E2E_LONG").unwrap_or(0));
+            let bounded = async { tokio::time::timeout(RUN_MAX + long, body()).await };
             let ended = tokio::runtime::Runtime::new().expect("a runtime").block_on(bounded);
             ended.expect("a run inside namespaces ends within its bound");
         }

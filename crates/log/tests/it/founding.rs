@@ -195,15 +195,12 @@ fn a_disk_that_fails_or_is_full_makes_no_cluster() {
 #[test]
 fn damage_of_the_survivor_is_found_while_it_is_copied() {
     let old = survivor(true);
+    let (source, stored) = look(&old).unwrap();
     let name = old.names().into_iter().find(|name| name.ends_with(".taken")).unwrap();
     let mut bytes = old.contents(&name).unwrap();
     let last = bytes.len() - 5;
     bytes[last] ^= 1;
-    old.plant(&name, &bytes);
-    let Ok((source, stored)) = look(&old) else { return };
-    if stored.snapshot_lost.is_some() || stored.snapshot.is_none() {
-        return;
-    }
+    old.write_at(&old.open(&name).unwrap(), &bytes, 0).unwrap();
     let new = SimDisk::new(Rng::new(8));
     let refused = found(&source, &stored, &new, &founding(&stored));
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");

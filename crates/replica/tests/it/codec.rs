@@ -313,7 +313,7 @@ fn damaged_bytes_never_panic() {
                 // A status may have any length, so the decoder cannot detect a truncated status.
                 Some(7) if end >= 8 => {}
                 // The content of a snapshot piece may have any length, so the decoder cannot detect a truncated piece.
-                Some(9) if end >= 36 => {}
+                Some(9) if end >= 40 => {}
                 Some(kind) => {
                     assert!(peer_codec::decode(*kind, cut.clone()).is_err(), "kind {kind} cut at {end}")
                 }

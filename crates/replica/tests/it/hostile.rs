@@ -25,7 +25,7 @@ fn a_forwarded_command_passes_the_checks_of_a_callers() {
     let mut solo = Solo::leader_of(3, |_| {});
     let level = CommandEnvelope {
         kind: CommandKind::RaiseLevel,
-        body: Bytes::copy_from_slice(&u16::MAX.to_le_bytes()),
+        body: Bytes::copy_from_slice(&u32::MAX.to_le_bytes()),
         request_id: key(),
         ..CommandEnvelope::default()
     };

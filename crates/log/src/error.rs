@@ -66,9 +66,9 @@ pub enum LogError {
     /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::level_max`]. Nothing was changed.
     #[error("{0}")]
     LevelTooNew(LevelTooNew),
-    /// A newer binary wrote the state in a snapshot, in a format that this binary cannot read.
+    /// A snapshot is intact, but this binary cannot read the state in it: another release wrote it, or `restore` has a defect.
     #[error("{file}: {what}; nothing is wrong with the disk")]
-    StateTooNew {
+    StateUnreadable {
         /// The file name of the snapshot.
         file: String,
         /// The error message of the state machine.

@@ -72,10 +72,14 @@ pub enum NodeError {
     TooNew(String),
     /// The state of this node differs from that of a quorum after the same entries, and must not be used. Start the
     /// node again: it applies its log again. If the states differ again, `apply` depends on something that is not
-    /// replicated (a clock, random numbers, the order of a hash map, a file), or the binaries differ.
+    /// replicated (a clock, random numbers, the order of a hash map, a file), or the binaries differ. If a snapshot holds the wrong state,
+    /// replace the node.
+    ///
+    /// The nodes compare a hash of all replies after every 64 entries. A difference that no reply shows is not found.
     #[error(
         "the state of this node differs from that of nodes {peers:?}, a quorum, after entry {index}, so the node stopped. Start it again: \
-         it applies its log again. If it stops again, `apply` depends on something other than the log, or the nodes run different binaries"
+         it applies its log again. If it stops again, `apply` depends on something other than the log, or the nodes run different binaries. \
+         Correct that. A snapshot may keep the wrong state: then remove this node and add a new one with an empty directory"
     )]
     Diverged {
         /// The index at which the difference was noticed. Its cause is earlier.
@@ -101,7 +105,7 @@ pub enum NodeError {
 }
 
 /// Converts a read or write error of the log or a snapshot into the error that stops the node.
-#[allow(clippy::needless_pass_by_value)] // The shape that map_err wants.
+#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
 pub(crate) fn failed(error: LogError) -> NodeError {
     NodeError::Disk(error.to_string())
 }

@@ -25,7 +25,8 @@ use serde::de::DeserializeOwned;
 /// ```
 ///
 /// The log keeps commands for a long time, and during an upgrade two releases read them. So give each new field a `#[serde(default)]`, and keep
-/// the names of the old ones.
+/// the names of the old ones. A node of the older release refuses a new variant, and its state then differs. So propose a new variant only
+/// after the feature level has risen (`docs/library.md`, "Upgrades").
 ///
 /// A value that JSON cannot hold panics when it is encoded: a map whose keys are neither strings nor numbers, for example.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]

@@ -27,13 +27,13 @@
 //! # }
 //! ```
 //!
-//! `examples/counter` is the complete program for three nodes.
+//! `examples/counter` is the complete program for three nodes. `docs/library.md` explains timers, side effects, logs and upgrades.
 //!
 //! This crate owns the threads, the sockets and the clock. It connects three state machines that have none of these:
 //! the replica, the log and the applier. *It knows nothing of* the rules of the protocol, the bytes on disk, and
 //! HTTP.
 //!
-//! Reading order: [`Node`] (`node.rs`), `mail.rs`, `runtime.rs`, `workers.rs`, `start.rs`.
+//! Reading order of the source: [`Node`] (`node.rs`), `mail.rs`, `runtime.rs`, `workers.rs`, `start.rs`.
 
 mod backup;
 mod clock;

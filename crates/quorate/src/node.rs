@@ -135,7 +135,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// [`ProposeError::Malformed`], even if the caller repeats it with its request id.
     ///
     /// Call `skip_entry` on all nodes, including nodes that join, until each node has a snapshot that covers the entry. A node without the call
-    /// panics at the entry as before. If the command panicked on some nodes only, the states would differ: the nodes compare their states, and the
+    /// panics at the entry as before. If the command panicked on some nodes only, the states would differ: the nodes compare their replies, and the
     /// minority stops ([`NodeError::Diverged`]).
     #[must_use]
     pub fn skip_entry(mut self, name: impl Into<String>) -> Self {
@@ -392,7 +392,8 @@ impl<S: StateMachine> Node<S> {
 
     /// Like [`Node::read`], but `read` also gets the current time in milliseconds since 1970: the timestamp that the leader would give to an entry
     /// now. This time advances even while no entry is appended, so `read` can check whether a deadline in the state has passed, for example the end
-    /// of a lease.
+    /// of a lease. The state may still hold a timer that is due. The time is never before that of an entry that the read sees, but after a
+    /// change of the leader it can be lower than the time of an earlier read.
     ///
     /// # Errors
     /// As [`Node::read`].

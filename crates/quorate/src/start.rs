@@ -327,7 +327,12 @@ fn restore<S: StateMachine>(
     restored.map_err(|error| {
         let file = format!("the snapshot up to {}", meta.last);
         if error.kind() == std::io::ErrorKind::Unsupported {
-            return LogError::StateTooNew { file, what: error.to_string() };
+            return LogError::StateUnreadable { file, what: error.to_string() };
+        }
+        // The checksums were verified when the log was opened. So only an error of the reader itself points to the disk.
+        if error.raw_os_error().is_none() && !error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
+            let what = format!("the state cannot be restored: {error}. Start the binary that wrote the snapshot, or correct `StateMachine::restore`");
+            return LogError::StateUnreadable { file, what };
         }
         LogError::Corrupt { file, offset: 0, what: format!("the state cannot be read: {error}") }
     })?;

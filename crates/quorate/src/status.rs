@@ -349,7 +349,7 @@ fn take_number(bytes: &mut Bytes) -> Result<u64, String> {
     bytes.try_get_u64_le().map_err(short)
 }
 
-#[allow(clippy::needless_pass_by_value)] // The shape that map_err wants.
+#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
 fn short(error: bytes::TryGetError) -> String {
     format!("a status that ends early: {error}")
 }

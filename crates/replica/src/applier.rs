@@ -278,7 +278,12 @@ impl<S: StateMachine> Applier<S> {
         let is_due = self.machine.wake_at_ms().is_some_and(|at| at <= self.timestamp_ms);
         if is_due || planted::is(Bug::WokenWithoutTimer) {
             let context = self.context(None, None);
-            self.machine.wake(&context);
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.machine.wake(&context))) {
+                let (what, id) = (words(panic.as_ref()), self.applied);
+                resume_unwind(Box::new(format!(
+                    "{what}\n`wake` panicked at entry {id}. Every node stops there, at every start. Start all nodes with a corrected binary"
+                )));
+            }
         }
         let next_ms = self.machine.wake_at_ms().unwrap_or(u64::MAX);
         self.reply.extend_from_slice(&next_ms.to_le_bytes());

@@ -8,7 +8,7 @@ use quorate_core::types::EntryId;
 use crate::request::RequestId;
 
 /// The replicated state machine. `apply` must depend only on its arguments and on the state: no clock, no randomness, no hash map order, no I/O
-/// that influences the result. On any other error it must panic: then the node stops.
+/// that influences the result. If `apply` meets an error that other nodes may not have, it must panic: then the node stops.
 pub trait StateMachine: Send + 'static {
     /// The type of commands.
     type Command: Codec;
@@ -52,7 +52,8 @@ pub trait StateMachine: Send + 'static {
     /// entry of the log, and the rules of [`apply`](Self::apply) hold here too. Handle the timer and remove it. If `wake_at_ms` still returns a time
     /// that has passed, the next call follows a moment later, so that much work can be done in parts.
     ///
-    /// A timer never fires early. It fires late if there is no leader at its time.
+    /// A timer never fires early by the clock of the log, which follows the wall clocks of a quorum. If those clocks jump forward, so does the
+    /// log (`docs/library.md`, "Timers"). A timer fires late if there is no leader at its time.
     ///
     /// # Panics
     /// A panic stops every node, at every start, until all nodes run a binary whose `wake` does not panic. The entry cannot be skipped, because the
@@ -68,8 +69,7 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the state by one that `snapshot` wrote.
     ///
     /// # Errors
-    /// If the source cannot be read or does not hold a state. The kind [`io::ErrorKind::Unsupported`] means that a newer binary wrote the state:
-    /// then the node reports this instead of a damaged disk.
+    /// If the source cannot be read or does not hold a state. The kind [`io::ErrorKind::Unsupported`] means that a newer binary wrote the state.
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()>;
 }
 
@@ -102,7 +102,8 @@ pub trait Codec: Sized + Send + 'static {
     /// Decodes a value that fills all of `bytes`.
     ///
     /// # Errors
-    /// If the bytes are no such value. A command that does not decode is refused the same way on every node.
+    /// If the bytes are no such value. A command that does not decode is refused. So all binaries in a cluster must decode the same
+    /// commands: propose a new kind of command only after the feature level has risen.
     fn decode(bytes: &Bytes) -> Result<Self, DecodeError>;
 }
 

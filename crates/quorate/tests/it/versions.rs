@@ -133,3 +133,37 @@ async fn an_older_binary_does_not_fetch_a_snapshot_that_is_too_new() {
     let left = std::fs::read_dir(cluster.folder(id).join("snapshot")).expect("a folder").count();
     assert_eq!(left, 0, "nothing was fetched");
 }
+
+/// A release whose `restore` cannot read the snapshots of `Words`.
+struct Changed;
+
+impl StateMachine for Changed {
+    type Command = String;
+    type Reply = ();
+
+    fn feature_level_max(&self) -> u16 {
+        2
+    }
+
+    fn apply(&mut self, _: &Context, _: String) {}
+
+    fn snapshot(&self, _: u16) -> Snapshot {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
+        Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "missing field `priority`"))
+    }
+}
+
+/// Regression test: an error of the application's `restore` was reported as a damaged disk, with the advice to replace the node.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_of_restore_is_no_damage_of_the_disk() {
+    let (cluster, node) = one_at_level_two().await;
+    bounded(node.stop()).await;
+    drop(node);
+    let started = cluster.builder::<Changed>(1).start(Changed).await;
+    let said = started.map(drop).expect_err("it cannot read its state").to_string();
+    assert!(said.contains("missing field") && said.contains("StateMachine::restore"), "{said}");
+    assert!(!said.contains("damaged") && !said.contains("replace"), "{said}");
+}

@@ -45,7 +45,7 @@ impl StateMachine for Tally {
     }
 
     fn wake(&mut self, context: &Context) {
-        self.timer_ms = None;
+        assert_ne!(self.timer_ms.take(), Some(PANIC), "the timer was told to panic");
         self.woken.push(context.clone());
     }
 

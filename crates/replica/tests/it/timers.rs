@@ -12,7 +12,7 @@ use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind};
 use quorate_replica::session::SessionLimits;
 
-use crate::applier::{TIMER, Tally, envelope};
+use crate::applier::{PANIC, TIMER, Tally, envelope};
 use crate::solo::{PEER, Solo, propose, raft};
 
 /// How often the state machine was woken.
@@ -119,4 +119,15 @@ fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     solo.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
     solo.apply();
     assert_eq!(woken(&solo), 1);
+}
+
+#[test]
+#[should_panic(expected = "`wake` panicked at entry 1:")]
+fn a_panic_in_wake_names_its_entry() {
+    let mut solo = Solo::leader(|_| {});
+    solo.turn(vec![propose(1, None, TIMER + PANIC, false)]);
+    for _ in 0..1_000 {
+        solo.apply();
+        solo.tick(1);
+    }
 }

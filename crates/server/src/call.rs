@@ -190,14 +190,14 @@ impl Call {
 
     /// The `?timeout=` parameter. The timeouts of the node apply in addition.
     pub(crate) fn timeout(&self) -> Result<Option<Duration>, Failure> {
-        self.duration("timeout")
+        Ok(self.duration("timeout")?.map(|timeout| timeout.min(TIMEOUT_MAX)))
     }
 
     /// A query parameter as a duration.
     pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>, Failure> {
         let Some(text) = self.text(name) else { return Ok(None) };
         match humantime::parse_duration(text) {
-            Ok(timeout) if !timeout.is_zero() => Ok(Some(timeout.min(TIMEOUT_MAX))),
+            Ok(duration) if !duration.is_zero() => Ok(Some(duration)),
             _ => Err(Failure::malformed(
                 format!("invalid value {text:?} for the parameter {name}"),
                 format!("write a number and its unit, as in {name}=2s or {name}=500ms"),
@@ -433,9 +433,25 @@ fn read_cursor(cursor: &str) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|_| wrong())
 }
 
-/// The maximum of every duration parameter, such as `?timeout=`. The timeouts of the node are shorter.
-const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+/// The maximum of `?timeout=` and `?wait=`. The timeouts of the node are shorter.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// The default of `?limit=`.
 const LIMIT_DEFAULT: usize = 100;
 /// The maximum of `?limit=`.
 const LIMIT_MAX: usize = 1_000;
+
+#[cfg(test)]
+mod tests {
+    use super::{Arc, Call, Connection, Duration, TIMEOUT_MAX};
+    use crate::connection::{Access, Budget};
+
+    /// Regression test: `older_than=30d` was cut to the longest timeout, and so listed all instances older than one hour.
+    #[test]
+    fn only_the_time_to_wait_is_limited() {
+        let connection = Arc::new(Connection::new(Arc::new(Budget::new(0)), Access::Open));
+        let (head, ()) = hyper::Request::get("/?older_than=30d&timeout=30d").body(()).unwrap().into_parts();
+        let call = Call::new(&connection, "/", head).ok().unwrap();
+        assert_eq!(call.duration("older_than").ok(), Some(Some(Duration::from_secs(30 * 86_400))));
+        assert_eq!(call.timeout().ok(), Some(Some(TIMEOUT_MAX)));
+    }
+}

@@ -377,18 +377,18 @@ fn to_json(message: &DynamicMessage) -> Result<Map<String, Value>, Status> {
     let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
     let value = message.serialize_with_options(serde_json::value::Serializer, &options);
     let mut value = value.map_err(|error| Status::internal(error.to_string()))?;
-    read_objects(&mut value, false)?;
+    read_objects(&mut value)?;
     let Value::Object(fields) = value else { return Err(Status::internal("a message is an object")) };
     Ok(fields)
 }
 
-fn read_objects(value: &mut Value, is_definition: bool) -> Result<(), Status> {
+fn read_objects(value: &mut Value) -> Result<(), Status> {
     match value {
-        Value::Array(items) => items.iter_mut().try_for_each(|item| read_objects(item, false)),
+        Value::Array(items) => items.iter_mut().try_for_each(read_objects),
         Value::Object(fields) => fields.iter_mut().try_for_each(|(name, value)| {
             // Only `context` and `data` are parsed as JSON. `definition` stays a string, because it becomes the request body.
-            if !OBJECTS[..2].contains(&name.as_str()) || is_definition {
-                return read_objects(value, false);
+            if !OBJECTS[..2].contains(&name.as_str()) {
+                return read_objects(value);
             }
             let text = plain(Some(value.take()));
             let read = quorate_api::strict::check_json(&text).map_err(|fault| fault.to_string());

@@ -271,6 +271,9 @@ fn bound(
             Some(listener) => listener,
             None => TcpListener::bind(address)?,
         };
+        // By default only 128 connections can wait to be accepted, and TCP retries the others after a second. The system lowers
+        // this request to its own maximum.
+        socket2::SockRef::from(&listener).listen(i32::MAX)?;
         listener.set_nonblocking(true)?;
         let bound = listener.local_addr()?;
         Ok((listener, bound))
@@ -290,5 +293,23 @@ fn listen_help(error: &io::Error, setting: &str) -> String {
         format!("no permission (ports below 1024 need special rights); {choose}")
     } else {
         format!("{error}; {choose}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpStream;
+    use std::time::Duration;
+
+    /// Regression test: of clients that connected at the same moment, all but 128 had to wait for a retry of TCP.
+    #[test]
+    fn many_connections_can_wait_to_be_accepted() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
+        if allowed.trim().parse().unwrap_or(0) < 300 {
+            return println!("skipped: the system allows only a short queue of connections");
+        }
+        let (_listener, address) = super::bound(None, "clients", "127.0.0.1:0", "listen.api").unwrap();
+        let connect = |_| TcpStream::connect_timeout(&address, Duration::from_secs(10));
+        (0..300).map(connect).collect::<Result<Vec<_>, _>>().expect("the queue holds all connections");
     }
 }

@@ -1,9 +1,8 @@
-//! A durable counter on three nodes: `cargo run -p counter -- 1 5 127.0.0.1:7581,127.0.0.1:7582,127.0.0.1:7583`, then 2, then 3.
+//! A durable counter in three terminals: `cargo run -p counter -- 1 5 127.0.0.1:7581,127.0.0.1:7582,127.0.0.1:7583`, then 2, then 3.
 use quorate::{Bytes, Context, Json, Node, Proposal, RequestId, Snapshot, StateMachine};
 use std::{error::Error, io, time::Duration, time::UNIX_EPOCH};
 
 struct Counter(u64);
-
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Add(u64);
 
@@ -31,6 +30,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (id, peers) = (id.parse()?, (1..).zip(peers.split(',')));
     let builder = Node::builder(format!("counter-data/n{id}")).id(id).cluster("counter").peers(peers);
     let node = builder.start(Counter(0)).await?;
+    node.ready().await?; // waits until a second node runs
     let key = Bytes::from(UNIX_EPOCH.elapsed()?.as_nanos().to_string()); // a retry with this key is applied once
     let add = Proposal { request_id: Some(RequestId::Key(key)), ..Proposal::new(Json(Add(add.parse()?))) };
     println!("after the addition: {}", node.propose_with(add).await?.reply); // durable on two of three nodes

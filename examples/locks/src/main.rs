@@ -5,7 +5,7 @@ use std::{error::Error, io, net::TcpListener};
 use quorate::{Context, Node, Snapshot, StateMachine};
 
 /// The locks that are held, and the ends of their leases.
-#[derive(Default)]
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Locks {
     /// Lock, owner, and end of the lease in milliseconds since 1970.
     held: BTreeMap<String, (String, u64)>,
@@ -37,7 +37,9 @@ impl StateMachine for Locks {
         let (lock, owner) = (words.get(1).copied().unwrap_or(""), words.get(2).copied().unwrap_or(""));
         match (self.held.get(lock), words[0], words.get(3).and_then(|word| word.parse::<u64>().ok())) {
             (Some((holder, _)), _, _) if holder != owner => return format!("{lock} is held by {holder}"),
-            (_, "lock", Some(lease_ms)) => self.lend(lock, owner, context.timestamp_ms + lease_ms),
+            (_, "lock", Some(lease_ms)) => {
+                self.lend(lock, owner, context.timestamp_ms.saturating_add(lease_ms))
+            }
             (Some(_), "unlock", None) => self.free(lock),
             _ => return format!("cannot do: {command}"),
         }
@@ -57,20 +59,12 @@ impl StateMachine for Locks {
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
-        let held = self.held.clone();
-        Box::new(move |out| {
-            held.iter().try_for_each(|(lock, (owner, end_ms))| writeln!(out, "{lock} {owner} {end_ms}"))
-        })
+        let copy = self.clone();
+        Box::new(move |out| Ok(serde_json::to_writer(out, &copy)?))
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        *self = Locks::default();
-        for line in io::read_to_string(source)?.lines() {
-            let [lock, owner, end_ms] = line.split(' ').collect::<Vec<_>>()[..] else {
-                return Err(io::ErrorKind::InvalidData.into());
-            };
-            self.lend(lock, owner, end_ms.parse().map_err(io::Error::other)?);
-        }
+        *self = serde_json::from_reader(source)?;
         Ok(())
     }
 }

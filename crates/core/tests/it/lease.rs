@@ -293,3 +293,13 @@ fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
     cluster.tick(2);
     assert!(is_leased(&mut cluster, 3_100 + LEASE_MS / 2));
 }
+
+#[test]
+fn a_read_by_the_lease_gets_the_present_time() {
+    let mut cluster = led_by_one();
+    clock(&mut cluster, 1, 1_050);
+    let mut raft = cluster.raft(1).clone();
+    raft.step(Input::ReadIndex { ticket: 1 });
+    let ready = raft.ready();
+    assert_eq!((ready.leased.len(), Some(ready.read_ms)), (1, raft.next_entry_ms()));
+}

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_core::message::Message;
 use quorate_core::ready::{Fact, Input};
 
-use crate::cluster::{Cluster, heartbeat_answer, id};
+use crate::cluster::{Cluster, heartbeat_answer, id, small_config};
 
 /// The allowed clock skew in milliseconds: the default of `Config::clock_skew_max_ms`.
 const BOUND_MS: u64 = 1_000;
@@ -177,4 +177,43 @@ fn after_a_pause_a_wrong_clock_gains_only_the_length_of_the_pause() {
     cluster.elect(1);
     cluster.step(1, Input::Clock { monotonic_us: 27_000_000 });
     assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), NOON_MS + 20_000);
+}
+
+/// Three nodes whose wall clocks show `NOON_MS`. Node 1 leads, and its monotonic clock shows 0.
+fn led_with_clocks() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.step(1, Input::Clock { monotonic_us: 0 });
+    (1..=3).for_each(|number| cluster.step(number, Input::Tick { elapsed: 1, wall_ms: NOON_MS }));
+    cluster.elect(1);
+    cluster
+}
+
+#[test]
+fn a_log_that_is_ahead_runs_at_half_speed_even_with_an_entry_in_each_millisecond() {
+    let mut cluster = led_with_clocks();
+    for ms in 1..=10 {
+        cluster.step(1, Input::Clock { monotonic_us: ms * 1_000 });
+        assert_eq!(time_of_entry(&mut cluster, NOON_MS - YEAR_MS), NOON_MS + ms / 2);
+    }
+}
+
+/// Each heartbeat is answered only after the next one was sent. The leader must not take this for a pause.
+#[test]
+fn a_slow_network_does_not_widen_the_allowed_skew() {
+    let mut cluster = led_with_clocks();
+    for round in 1..=50 {
+        cluster.step(1, Input::Clock { monotonic_us: round * 100_000 });
+        cluster.step(1, Input::Tick { elapsed: 2, wall_ms: NOON_MS + YEAR_MS });
+        show(&mut cluster, 2, round - 1, NOON_MS + round * 100);
+    }
+    assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), NOON_MS + 5_000 + BOUND_MS);
+}
+
+#[test]
+fn silent_peers_do_not_hold_back_the_time_before_the_leader_steps_down() {
+    let mut cluster = led_with_clocks();
+    for tick in 1..small_config(1).election_timeout_ticks {
+        cluster.step(1, Input::Tick { elapsed: 1, wall_ms: NOON_MS + tick });
+        assert_eq!(time_of_entry(&mut cluster, NOON_MS + tick), NOON_MS + tick);
+    }
 }

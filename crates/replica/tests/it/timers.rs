@@ -7,6 +7,7 @@ use quorate_core::level::Level;
 use quorate_core::message::Message;
 use quorate_core::types::{EntryId, Index};
 use quorate_replica::applier::Applier;
+use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::effect::ApplyBatch;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind};
@@ -130,4 +131,36 @@ fn a_panic_in_wake_names_its_entry() {
         solo.apply();
         solo.tick(1);
     }
+}
+
+/// A snapshot can hold a timer that is already due. The leader must learn of that timer without a further entry.
+#[test]
+fn the_report_after_a_restore_names_a_timer_that_is_due() {
+    let mut solo = Solo::leader(|_| {});
+    solo.turn(vec![propose(1, None, TIMER, false)]);
+    solo.apply();
+    assert!(matches!(solo.applier.restored(), Input::Applied { wake_at_ms: Some(0), .. }));
+}
+
+/// The leader refuses wake entries while it tries to transfer the leadership. The delay must not grow with each refusal.
+#[test]
+fn a_timer_fires_soon_after_a_failed_transfer() {
+    let mut solo = Solo::leader_of(3, |config| config.retry_pause_ticks = 1);
+    let step = |solo: &mut Solo| {
+        solo.tick(1);
+        solo.acknowledge_all(3);
+        solo.apply();
+    };
+    (0..1_000).for_each(|_| step(&mut solo));
+    let due_ms = solo.replica.raft().next_entry_ms().expect("a leader gives a time") + 10;
+    solo.turn(vec![propose(1, None, TIMER + due_ms, false)]);
+    step(&mut solo);
+    let request = ClusterRequest::Transfer { to: Some(PEER) };
+    solo.turn(vec![Input::Cluster { ticket: Ticket(2), request }]);
+    while solo.cluster_answers.is_empty() {
+        assert_eq!(woken(&solo), 0);
+        step(&mut solo);
+    }
+    (0..5).for_each(|_| step(&mut solo));
+    assert_eq!(woken(&solo), 1);
 }

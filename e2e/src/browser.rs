@@ -34,13 +34,13 @@ impl Browser {
 
     fn try_start() -> Result<Browser> {
         let profile = tempfile::tempdir()?;
-        // The browser reads commands from descriptor 3 and writes answers to 4. The shell connects them with the pipes of this process. A page that hangs
-        // answers nothing, so the browser ends after some minutes, and the test with it.
+        // Chromium reads commands from file descriptor 3 and writes answers to descriptor 4; the shell connects both to pipes of this process.
+        // `timeout` ends Chromium after five minutes, so that a hanging page cannot block the test for ever.
         let mut command = Command::new("sh");
         command.args(["-c", "exec timeout 300 chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null", "chromium"]);
         command.args(["--headless", "--remote-debugging-pipe", "--disable-gpu", "--no-first-run"]);
         command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
-        // The certificates of a test cluster have their own authority.
+        // Ignore certificate errors, because the browser does not know the certificate authority of a test cluster.
         command.args(["--hide-scrollbars", "--ignore-certificate-errors"]);
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         // The browser refuses to run as root with its sandbox.
@@ -82,7 +82,7 @@ impl Browser {
         }
     }
 
-    /// Opens an address. The page may still load afterwards.
+    /// Navigates to a URL. Does not wait until the page has loaded.
     ///
     /// # Errors
     /// If the browser has ended.
@@ -191,7 +191,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // `timeout` passes the signal on. The browser may have ended by itself.
+        // The child process is the `timeout` command, which forwards SIGTERM to the browser. Ignore errors: the browser may have exited already.
         let _ = signal(self.process.id(), "TERM");
         let _ = self.process.wait();
     }

@@ -14,12 +14,13 @@ const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 /// The wall clocks of some nodes.
 pub struct Clocks {
     library: PathBuf,
-    /// For each node a file with the difference between its clock and the system clock. The library reads the file at every call.
+    /// A folder with one file for each node, which holds the offset of the node's clock from the system clock. libfaketime
+    /// reads the file each time the node asks for the time.
     offsets: tempfile::TempDir,
 }
 
 impl Clocks {
-    /// Clocks that show the system time, for nodes that are not started yet.
+    /// Finds the library libfaketime and creates fake clocks, which initially show the system time. Call this before the nodes are started.
     ///
     /// # Errors
     /// If the library is not installed.

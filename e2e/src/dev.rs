@@ -37,7 +37,7 @@ impl Dev {
     }
 }
 
-/// The program is killed, and its nodes end with it.
+/// Kills the `quorate dev` process. Its nodes exit with it.
 impl Drop for Dev {
     fn drop(&mut self) {
         let _ = self.child.kill();

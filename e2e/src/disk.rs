@@ -63,21 +63,23 @@ impl SmallDisk {
         self.dir.path()
     }
 
-    /// Cuts the power: no data reaches the device any more, and unsynced data is lost. Pause the processes that use the file system before
-    /// ([`crate::fault::pause`]): a sync during the call could report success although its data is lost. In a real power failure no process
-    /// would see that success.
+    /// Simulates a power failure: no more data reaches the device, and unsynced data is lost. First pause the processes that
+    /// use the file system ([`crate::fault::pause`]). Otherwise a concurrent fsync could report success for lost data, which
+    /// no process would see in a real power failure.
     ///
     /// # Errors
     /// If the file system is in memory.
     pub fn power_off(&self) -> Result<()> {
         ensure!(self.image.is_some(), "memory has no power to lose");
-        // EXT4_IOC_SHUTDOWN without a flush of the journal. No standard tool calls it, and safe Rust cannot.
+        // Shut ext4 down without flushing its journal (ioctl `EXT4_IOC_SHUTDOWN`). Python makes the call, because safe Rust
+        // and standard tools cannot.
         const SHUTDOWN: &str = "import fcntl, os, struct, sys\n\
             fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
         run(Command::new("python3").args(["-c", SHUTDOWN]).arg(self.dir.path()))
     }
 
-    /// Restores the power: mounts the data that is on the device. No process may use the file system.
+    /// Ends a simulated power failure: mounts the device again, with only the data that had reached it. The caller must
+    /// first end all processes that use the file system.
     ///
     /// # Errors
     /// If a process uses the file system.

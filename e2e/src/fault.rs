@@ -13,8 +13,8 @@ use crate::BOUND;
 #[derive(Debug)]
 pub struct NotPermitted(pub String);
 
-/// Returns the value, or `None` if the machine does not permit the fault. Then the test prints `skipped: reason` and ends; the CI
-/// script counts these lines. With `E2E_NO_SKIP` the test fails instead, for machines that permit everything.
+/// Lets a test skip itself if this machine does not permit a fault. Returns the value in `tried`, or prints `skipped: reason` and returns `None`. The
+/// CI script counts the printed lines. If `E2E_NO_SKIP` is set, this function panics instead of skipping.
 pub fn permitted<T>(tried: Result<T, NotPermitted>) -> Option<T> {
     match tried {
         Ok(given) => Some(given),
@@ -87,7 +87,7 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// Applies the fault to a running process from now on.
+    /// Attaches `strace` to the running process `pid`, to inject `fault` into its system calls.
     ///
     /// # Errors
     /// If there is no `strace`, or it may not attach.

@@ -93,7 +93,7 @@ impl Default for Options {
     }
 }
 
-/// The default settings of a node.
+/// The default settings of a test node: log segments of only 4 MiB.
 const SMALL_SEGMENTS: &str = "[limits]\nsegment_bytes = \"4MiB\"\n";
 
 /// The network between the nodes of a cluster.
@@ -116,13 +116,13 @@ pub struct Cluster {
     /// Peer and API address of each node, node 1 first.
     addresses: Vec<(String, String)>,
     processes: Vec<Option<Child>>,
-    /// The nodes that were removed.
+    /// The nodes that were removed from the cluster's membership.
     removed: BTreeSet<usize>,
-    /// The nodes that run the program under test, if the others run an older one.
+    /// In a cluster that was started with an older binary: the nodes that were upgraded to the binary under test.
     upgraded: BTreeSet<usize>,
 }
 
-/// No test waits longer than this. It only ends a test that hangs: a machine may be many times slower than others.
+/// The time limit of each wait in a test. It only ends tests that hang, and is long because some test machines are very slow.
 pub const BOUND: Duration = Duration::from_secs(180);
 
 impl Cluster {
@@ -248,7 +248,7 @@ impl Cluster {
         self.wait_ready(node)
     }
 
-    /// Starts the older program on the data of an upgraded node that does not run, and waits until it has ended.
+    /// Tries a downgrade: starts the older binary on the data of a stopped, upgraded node. Waits for the exit, and returns its status and the log.
     ///
     /// # Errors
     /// If it does not end.
@@ -471,7 +471,7 @@ impl Cluster {
         self.addresses.len()
     }
 
-    /// The base address of a node's HTTP interface.
+    /// The base URL of a node's HTTP interface.
     pub fn endpoint(&self, node: usize) -> String {
         format!("http://{}", self.addresses[node].1)
     }
@@ -555,8 +555,8 @@ pub fn cli(endpoints: &str, args: &[&str]) -> Result<Output> {
     command.output().context("running quorate")
 }
 
-/// `count` free addresses on loopback. They stay free while a node is down: outgoing connections get ports of
-/// 127.0.0.1, and these addresses have a different IP address, which no other test process uses.
+/// Finds `count` free loopback addresses (`host:port`) for nodes. A port stays free even while its node is down, because the
+/// host is an IP address that only this test process uses. Outgoing connections use 127.0.0.1 instead.
 ///
 /// # Errors
 /// If there are not enough free ports.
@@ -585,7 +585,7 @@ fn own_host() -> Ipv4Addr {
     if TcpListener::bind((own, 0)).is_ok() { own } else { Ipv4Addr::LOCALHOST }
 }
 
-/// The first port for nodes. The ports are above those of well-known services, below those of outgoing connections (from 32,768 on in Linux).
+/// The lowest port for nodes. Node ports lie above the well-known ports and below the ephemeral ports (which begin at 32,768 on Linux).
 const PORTS_FROM: u32 = 10_000;
 /// The number of ports for nodes, from `PORTS_FROM` on.
 const PORTS_LEN: u32 = 20_000;
@@ -627,5 +627,5 @@ pub fn http_answer(mut question: TcpStream) -> std::io::Result<String> {
 
 /// The time limit for a new connection: a running node accepts it at once.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time limit for the next byte of an answer. Longer than the time limit of a node for a read.
+/// How long a test waits for the next byte of an HTTP response. It is longer than the node's own timeout for a linearizable read.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

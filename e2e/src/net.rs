@@ -1,9 +1,9 @@
-//! A network in which packets can be lost: one network namespace for each node, one for the test, and a router between them. The sender of a lost
-//! packet gets no error, so connections hang as behind a dead switch; on loopback they would be closed. *Knows nothing of* the content of packets.
+//! A virtual network that can drop packets: one network namespace for each node, one for the test, and a router between them. The sender of a dropped
+//! packet gets no error, so its connection hangs, as after the failure of a switch. *Knows nothing of* the content of packets.
 //!
-//! The test runs once more inside its own namespaces (network, mounts, processes), made by `unshare`. They have no connection to the outside, so
-//! tests cannot disturb each other, and they disappear with their last process. No kernel module is loaded. If the kernel has no `netem`, packets
-//! cannot be delayed or lost at random; use [`crate::proxy`] or the short queue of [`Net::narrow`] instead.
+//! A test that needs this network starts itself again with `unshare`, in new network, mount and PID namespaces. The
+//! namespaces isolate tests from each other, and disappear with their last process. No kernel module is loaded, so `netem`
+//! may be missing. To delay traffic, use [`crate::proxy`]; to drop only some of the packets, use [`Net::narrow`].
 
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
@@ -28,7 +28,8 @@ pub enum Place {
     Outside(Output),
 }
 
-/// Runs the calling test, given by its full name, inside its own namespaces, or reports that it is there already.
+/// Runs the calling test again in a child process with its own namespaces. `test` is the full name of the test. In that
+/// child process, this function only returns `Place::Inside`.
 ///
 /// # Errors
 /// If this machine permits no such namespaces for this user.
@@ -132,7 +133,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// A network of this many nodes. All of them reach each other and the test. A test has one at most.
+    /// Creates a virtual network in which `size` nodes and the test process can all reach each other. Call it at most once in a test.
     ///
     /// # Errors
     /// If the caller is not [`Place::Inside`], or a tool fails.
@@ -177,7 +178,8 @@ impl Net {
         (format!("{address}:7481"), format!("{address}:7480"))
     }
 
-    /// A command that runs `program` in the network namespace of `node`. `nsenter` does not fork, so the child process is the program.
+    /// Builds a command that runs `program` in the network namespace of `node`. The command uses `nsenter`, which does not
+    /// fork, so the child's process id is that of `program`.
     pub fn command(&self, node: usize, program: &std::path::Path) -> Command {
         let space = PathBuf::from("/run/netns").join(format!("n{}", Party::Node(node).number()));
         let mut command = Command::new("nsenter");

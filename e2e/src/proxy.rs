@@ -11,12 +11,12 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-/// The number of bytes of one read.
+/// The largest number of bytes that the proxy reads from a socket at once.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// How many chunks the proxy buffers for one direction of a connection. At this limit the proxy stops reading from the
 /// sender, whose buffers fill as with a slow link.
 const CHUNKS_LEN_MAX: usize = 32;
-/// The time limit for a connection to the receiver; both are on this machine.
+/// How long the proxy tries to connect to its target node, which runs on the same machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How the proxy treats the bytes that one node sends to another.
@@ -118,7 +118,8 @@ impl Wire {
         state.connections.push(Arc::downgrade(connection));
     }
 
-    /// Waits until the rule of the wire lets `len` bytes pass that were sent at the time `sent`. Returns false if they are dropped.
+    /// Blocks until the wire's rule (delay, rate limit or freeze) lets a chunk of `len` bytes pass. `sent` is the time when
+    /// the chunk was sent. Returns false if the rule drops the chunk.
     fn pass(&self, sent: Instant, len: usize, connection: &Connection) -> bool {
         let mut state = self.lock();
         loop {
@@ -155,7 +156,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Forwards connections to `target`. Bytes to it use the wire `there`, bytes from it the wire `back`.
+    /// Starts a proxy that forwards connections to `target`. The wire `there` controls the bytes to `target`, and the wire `back` the bytes from it.
     fn start(target: SocketAddr, there: Arc<Wire>, back: Arc<Wire>) -> io::Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let (address, ended) = (listener.local_addr()?, Arc::new(AtomicBool::new(false)));
@@ -165,7 +166,7 @@ impl Proxy {
                 if seen.load(Ordering::Relaxed) {
                     return;
                 }
-                // Without a receiver the proxy closes the connection, and the sender tries again later.
+                // If the target node is unreachable, the proxy closes the incoming connection. The connecting node retries later.
                 let _ = dialer.and_then(|dialer| join(dialer, target, &there, &back));
             }
         });
@@ -194,7 +195,7 @@ fn join(dialer: TcpStream, target: SocketAddr, there: &Arc<Wire>, back: &Arc<Wir
     Ok(())
 }
 
-/// Carries one direction of one connection, with two threads: delayed bytes must not stop the reading.
+/// Forwards one direction of a connection. One thread reads and another writes, so that reading continues while earlier bytes are delayed.
 fn pump(from: TcpStream, to: TcpStream, wire: Arc<Wire>, connection: Arc<Connection>) {
     let (chunks, queued) = sync_channel(CHUNKS_LEN_MAX);
     std::thread::spawn(move || read(from, &chunks));
@@ -217,7 +218,7 @@ fn write(mut to: TcpStream, queued: &Receiver<(Instant, Vec<u8>)>, wire: &Wire, 
             return;
         }
     }
-    // The sender has closed its direction.
+    // The sender has closed its half of the TCP connection, so signal the end of the stream to the receiver.
     let _ = to.shutdown(Shutdown::Write);
 }
 

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::tidy::Tree;
 
-/// Prints each crate with its dependencies and files, in lines of code without comments and tests. Always returns true.
+/// Prints each crate with its dependencies and the size of its files, in lines of code without comments and tests. Always returns true.
 ///
 /// # Errors
 /// The tree cannot be read.

@@ -185,7 +185,7 @@ fn packages(root: &Path) -> Result<Vec<Package>> {
         bail!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
     }
     let metadata: Value = serde_json::from_slice(&output.stdout).context("reading cargo metadata")?;
-    // `packages` lists the packages of all platforms. The resolved graph has only those in use.
+    // In the output of `cargo metadata`, `packages` covers all platforms. `resolve` lists only the packages that this platform uses.
     let used: Vec<&str> = metadata["resolve"]["nodes"]
         .as_array()
         .context("cargo metadata has no resolved graph")?

@@ -42,7 +42,7 @@ fn run() -> Result<bool> {
         ["hash", "--update"] => tidy::docs::print_hashes(&root, true),
         ["graph"] => graph::print(&root),
         ["proto"] => {
-            // A test regenerates the descriptor, because the compiler of the .proto file is only a dev-dependency.
+            // Regenerate the protobuf descriptor by running a test. Only tests can use the protobuf compiler, because it is a dev-dependency.
             let mut command = std::process::Command::new("cargo");
             command.args(["test", "-p", "quorate-server", "--lib", "the_descriptor_is_that_of_the_source"]);
             Ok(command.env("QUORATE_PROTO_UPDATE", "1").current_dir(&root).status()?.success())

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The roles that the routes of a server need. Each role includes the ones before it.
+/// The built-in roles that permit HTTP requests, lowest first. Each role has all permissions of the lower roles.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     /// May read machines, instances and the state of the cluster.
@@ -51,8 +51,8 @@ impl Grant {
         Grant { role: Role::Operator.name().to_owned(), machines: String::new() }
     }
 
-    /// Whether this grant is enough for a route that needs `role`. `machine`: the machine that the route is about. A route without a machine that needs an
-    /// operator changes the whole cluster, so a grant for some machines is not enough for it.
+    /// Whether this grant permits a request that needs `role`. `machine` is the machine that the request names, if any.
+    /// An operator request without a machine affects the whole cluster, so it needs a grant for all machines.
     pub fn allows(&self, role: Role, machine: Option<&str>) -> bool {
         let has_role = Role::ALL.into_iter().any(|own| own >= role && own.name() == self.role);
         has_role
@@ -127,7 +127,7 @@ const WORD_BYTES_MAX: usize = 64;
 /// The answer to `GET /v1/access`: what the caller may do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Access {
-    /// The name of the caller. Absent if the server has no certificates, so that it does not know its callers.
+    /// The name of the caller. Absent if the server runs without certificates: in that mode, it does not authenticate callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
@@ -158,7 +158,7 @@ pub struct PrincipalChanged {
 /// The answer to `GET /v1/principals`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PrincipalList {
-    /// All principals by name.
+    /// All principals, sorted by name.
     pub principals: Vec<PrincipalRow>,
 }
 

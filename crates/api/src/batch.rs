@@ -28,13 +28,13 @@ pub struct BatchLine {
     /// For a proposal: the data of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
-    /// For a proposal: the expected state of the instance.
+    /// For a proposal: the state or revision that the instance must have before the transition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
     /// The idempotency key of this line, as in the header `Idempotency-Key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The session and the sequence of this line, in the format of the header `Quorate-Request`.
+    /// The request id of this batch line: a session id and a sequence number, in the format of the header `Quorate-Request`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
 }
@@ -53,7 +53,7 @@ impl BatchLine {
 pub enum BatchAnswer {
     /// The line has an outcome: created, committed, ignored or rejected.
     Outcome(LineOutcome),
-    /// The line failed with an error and has no outcome. Each other line has its own answer.
+    /// This line of the batch failed with an error. The other lines still get their own answers.
     Problem(Problem),
 }
 

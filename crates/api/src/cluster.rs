@@ -11,20 +11,21 @@ pub struct ClusterStatus {
     /// The number of voters, including voters that did not answer; absent if the node runs an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u64>,
-    /// The members that answered, by id.
+    /// The members that answered the status request, sorted by node id.
     pub members: Vec<Member>,
-    /// The members that did not answer, by id.
+    /// The members that did not answer the status request, sorted by node id.
     pub failed: Vec<MemberFailed>,
 }
 
 impl ClusterStatus {
-    /// The id of the leader if the leader did not answer. Other members still report a dead leader until their election timeout expires.
+    /// Returns the id of the reported leader if that node did not answer the status request.
+    /// This can happen because followers still report a dead leader until their election timeout expires.
     pub fn lost_leader(&self) -> Option<u64> {
         self.leader.filter(|leader| self.failed.iter().any(|failed| failed.id == *leader))
     }
 
-    /// Ranks the statuses from several nodes; the highest value is the most complete status. The value says whether the answering node reaches the
-    /// leader, and how many members it reaches. A partitioned node knows no leader, or does not reach it.
+    /// Returns a sort key to choose the most complete status among the statuses from several nodes; higher is better.
+    /// The key has two parts: whether the reporting node reached the leader, and how many members it reached.
     pub fn reach(&self) -> (bool, usize) {
         (self.leader.is_some() && self.lost_leader().is_none(), self.members.len())
     }
@@ -35,7 +36,7 @@ impl ClusterStatus {
 pub struct Member {
     /// The node id.
     pub id: u64,
-    /// The address for the other nodes, if known.
+    /// The address at which other nodes reach this member, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
     /// The address for clients, if known.
@@ -48,7 +49,7 @@ pub struct Member {
     /// The priority of the node as a leader, from 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u64>,
-    /// Whether the node gave up the leadership a short time ago because it was too slow, and lets the other nodes lead for a while; absent if not.
+    /// Whether the node recently stepped down because it was a slow leader, and now leaves the leadership to other nodes. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rests: bool,
     /// Whether the node knows that it was removed from the cluster; absent if not.
@@ -57,7 +58,7 @@ pub struct Member {
     /// Whether the disk is full, so that the node accepts no proposals; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// Whether the data directory is an older copy, so that the node does not vote until it has caught up; absent if not.
+    /// Whether the node started from an outdated copy of its data directory, and therefore does not vote until it has caught up. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
     /// How many entries are damaged on the disk and not yet repaired from other nodes; absent if none.
@@ -113,7 +114,7 @@ pub struct Member {
 pub struct MemberFailed {
     /// The node id.
     pub id: u64,
-    /// The address that was tried.
+    /// The peer address at which the member did not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
     /// The reason why the member did not answer.
@@ -154,7 +155,7 @@ pub struct AddMember {
     /// The highest feature level that the new node understands, if known. If it is below the level of the cluster, the cluster refuses the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u64>,
-    /// The highest level of the replication engine's rules that the new node understands; absent means 1.
+    /// The highest engine level (version of the replication rules) that the new node supports. Absent means 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine_level_max: Option<u64>,
 }
@@ -183,7 +184,7 @@ pub struct MemberChanged {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OpenSession {
-    /// The session id: 32 hex digits. The client chooses it at random, or derives it from its input (an import uses the imported file).
+    /// The session id: 32 hex digits, chosen by the client. It is usually random; an import derives it from the imported file.
     pub id: String,
 }
 
@@ -229,7 +230,7 @@ pub struct Health {
 /// The result of one check of `/livez` or `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthCheck {
-    /// The name of the check, for `?exclude=`.
+    /// The name of the health check. Pass it in `?exclude=` to ignore the check.
     pub name: String,
     /// Whether the check passed.
     pub ok: bool,

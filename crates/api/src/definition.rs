@@ -44,7 +44,7 @@ pub struct Fault {
 /// The answer to `GET /v1/machines`: one page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineList {
-    /// The machines of this page, by name.
+    /// The machines of this page, sorted by name.
     pub machines: Vec<MachineSummary>,
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -19,9 +19,9 @@ pub enum FindingCode {
     DiskFull,
     /// A node does not answer.
     NotReached,
-    /// The disk of a node has lost data, which other nodes send again.
+    /// A node has lost data on its disk, and must get the data again from other nodes.
     Damaged,
-    /// The data directory of a node is an older copy.
+    /// A node started from an outdated copy of its data directory, and has not caught up yet.
     OlderCopy,
     /// A node lacks many entries.
     Behind,
@@ -173,7 +173,7 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
     Some(finding(FindingCode::NoLeader, None, what, action))
 }
 
-/// The finding for an unreachable member. `runs`: the member answered the client directly, so only the connection between nodes is broken.
+/// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member still answers the client.
 fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
     let MemberFailed { id, peer, reason } = failed;
     let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
@@ -211,7 +211,7 @@ fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
         .collect()
 }
 
-/// A node that lacks this many committed entries is behind. Under load a few thousand are normal.
+/// A node is reported as lagging if it has at least this many committed entries left to apply. Under load, a few thousand are normal.
 pub const LAG_LEN_MIN: u64 = 10_000;
 /// A disk is slow if the 99th percentile of its fsync duration is at least this value, in microseconds.
 pub const FSYNC_SLOW_US: u64 = 200_000;

@@ -17,7 +17,7 @@ pub struct Event<D = Map<String, Value>> {
     pub position: Position,
     /// The name of the machine.
     pub machine: String,
-    /// The instance. Absent if the event is about the machine itself.
+    /// The id of the instance. Absent if the event is about the machine itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// The change, as in the history of the instance.

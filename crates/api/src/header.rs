@@ -3,14 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A key that makes a write exactly-once: at most [`KEY_BYTES_MAX`] bytes.
+/// Request header with a client-chosen key, which prevents a retried write from being applied twice. At most [`KEY_BYTES_MAX`] bytes.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
-/// Used with [`IDEMPOTENCY_KEY`]: how many milliseconds ago the client sent the request for the first time. With this age the cluster can refuse a
-/// request that it may have applied and forgotten. Without the age a key protects for 30 s.
+/// Request header for retries with an [`IDEMPOTENCY_KEY`]: the milliseconds since the first attempt.
+/// The cluster refuses a retry that is so old that its key may have been evicted. Without this header, a retry is safe only within 30 s.
 pub const QUORATE_AGE_MS: &str = "quorate-age-ms";
 
-/// A session and a sequence that make a write exactly-once; see [`SessionRequest`].
+/// Request header with a session id and a sequence number, which prevent a retried write from being applied twice; see [`SessionRequest`].
 pub const QUORATE_REQUEST: &str = "quorate-request";
 
 /// The name of the caller, for the history; at most [`ACTOR_BYTES_MAX`] bytes.
@@ -25,17 +25,17 @@ pub const QUORATE_APPLIED: &str = "quorate-applied";
 /// On the answer to a stale read: the timestamp of the last applied entry, in milliseconds since 1970.
 pub const QUORATE_APPLIED_MS: &str = "quorate-applied-ms";
 
-/// On the answer to a stale read: how many milliseconds ago the node heard from its leader (a leader: from a quorum). Absent if the node knows no
-/// leader.
+/// Response header of a stale read: the milliseconds since the node last heard from the leader.
+/// The leader itself reports the time since it last heard from a quorum. Absent if the node knows no leader.
 pub const QUORATE_CONTACT_MS: &str = "quorate-contact-ms";
 
 /// On the answer to a write: `true` if the answering node is the leader, so that the client can send its next request there.
 pub const QUORATE_LEADS: &str = "quorate-leads";
 
-/// W3C trace context.
+/// The W3C header that links a request to a distributed trace.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// W3C baggage, for the spans of a sampled request.
+/// The W3C header with key-value pairs for distributed tracing. They are added to the spans of a sampled request.
 pub const BAGGAGE: &str = "baggage";
 
 /// The longest `Idempotency-Key`, in bytes.
@@ -63,9 +63,9 @@ pub const ACTOR_BYTES_MAX: usize = 256;
 pub struct SessionRequest {
     /// The session id.
     pub session: u128,
-    /// The sequence of the request, from 1.
+    /// The sequence number of the request within its session, from 1.
     pub sequence: u64,
-    /// The client has the replies up to this sequence, so the cluster may forget them. 0: none.
+    /// The client has received all replies up to this sequence number, so the cluster may discard them. 0: no reply is acknowledged.
     pub acknowledged: u64,
 }
 
@@ -132,7 +132,7 @@ pub fn parse_session(text: &str) -> Result<u128, HeaderError> {
     u128::from_str_radix(text, 16).map_err(|_| WANTED)
 }
 
-/// A number without a sign; `parse` alone would accept `+1`.
+/// Parses a number that consists only of digits. `str::parse` alone would also accept `+1`.
 fn parse_number(text: &str) -> Option<u64> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }

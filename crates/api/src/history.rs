@@ -8,22 +8,22 @@ use crate::signed::Proof;
 
 /// One page of an instance's history, oldest record first.
 ///
-/// `D` is the data of a proposal. The interface has a JSON object. The registry has the text of the object, because parsing it there would
-/// delay the commands that wait to be applied.
+/// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object.
+/// The registry (the state machine) uses unparsed JSON text, because it cannot apply commands while it answers a query, and parsing takes time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryPage<D = Map<String, Value>> {
     /// The name of the machine.
     pub machine: String,
     /// The id of the instance.
     pub id: String,
-    /// The records of this page. A rejection follows the transition that led to its revision.
+    /// The records of this page, sorted by revision. Within one revision, the transition comes first, then the rejections.
     pub records: Vec<HistoryRecord<D>>,
-    /// The oldest revision that is still kept. `?from=` with an older revision is answered `compacted`.
+    /// The oldest revision that is still kept. A request with an older revision in `?from=` gets the error `compacted`.
     pub oldest_revision: u64,
     /// How many old rejections were removed because the history reached a limit.
     pub rejections_forgotten: u64,
-    /// The value of `?from=` for the next page; absent on the last page. A page always ends between two revisions, so it may hold more records
-    /// than the limit: at most the rejections that are kept.
+    /// The value of `?from=` for the next page; absent on the last page. The records of one revision (a transition and the following rejections) are
+    /// never split across pages, so a page may exceed the requested limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
@@ -53,7 +53,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// The data of the proposal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data: Option<D>,
-    /// The proof of a signed proposal. The actor, the request id and the data are those in the signed text.
+    /// The proof, if the proposal was signed. In that case, the actor, request id and data of this record come from the signed text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<Proof>,
 }
@@ -95,7 +95,8 @@ pub enum HistoryKind {
         /// The state of the instance in the new version.
         to: String,
     },
-    /// The instance was deleted, or the machine if the event has no instance id. Occurs only in the feed: a deleted instance has no history.
+    /// An instance was deleted. If the feed event has no instance id, a whole machine was deleted.
+    /// This kind occurs only in the feed, because a history is deleted with its instance.
     Deleted {
         /// The state of the instance before the deletion.
         #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -24,7 +24,7 @@ pub struct SetHook {
 /// The answer to `GET /v1/hooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HookList {
-    /// All hooks by name.
+    /// All hooks, sorted by name.
     pub hooks: Vec<HookStatus>,
 }
 

@@ -30,7 +30,7 @@ pub struct Instance {
     pub state: String,
     /// 1 at the creation, one more for each transition.
     pub revision: u64,
-    /// The events that lead out of the state, in byte order. Ignored events are not listed.
+    /// The events that have a transition from the current state, sorted by name. Ignored events are not listed.
     pub allowed: Vec<String>,
     /// Whether the state is final.
     #[serde(rename = "final")]
@@ -69,13 +69,13 @@ pub struct InstanceSummary {
     pub changed_ms: u64,
 }
 
-/// The answer to `GET /v1/machines/{machine}/instances`: one page, by id in byte order.
+/// The answer to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted by id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListPage {
     /// The name of the machine.
     pub machine: String,
-    /// The instances of this page. A page with a `cursor` may have fewer instances than the limit, even none: a search for a rare state looks
-    /// at a bounded number of instances for each page.
+    /// The instances of this page. The server scans only a limited number of instances for each page.
+    /// So if few instances match the filter, a page may be short or empty even though more pages follow.
     pub instances: Vec<InstanceSummary>,
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -6,8 +6,8 @@
 //! Reading order: [`outcome`] (the answers to proposals), [`problem`] (error answers), [`meaning`] (status and exit
 //! codes), then the bodies of the individual routes. [`diagnosis`] judges the status of a cluster, for all programs that show it.
 //!
-//! Requests with unknown fields are refused: if a misspelt `expcet` were ignored, the server would commit a proposal that the caller wanted to
-//! guard. Answers may have unknown fields, so that an older client can read the answers of a newer server.
+//! Requests with unknown fields are refused. Otherwise a typo in `expect` would silently remove the precondition of a proposal.
+//! Answers may have unknown fields, so that an older client can read the answers of a newer server.
 
 pub mod access;
 pub mod batch;

@@ -1,6 +1,5 @@
-//! HTTP status codes and exit codes. A [`Meaning`] pairs the status that the server sends with the exit code of the command line. Each kind
-//! of answer has its own: [`RejectionCode::meaning`](crate::outcome::RejectionCode::meaning) and
-//! [`ProblemCode::meaning`](crate::problem::ProblemCode::meaning).
+//! HTTP status codes and exit codes. A [`Meaning`] pairs the status that the server sends with the exit code of the command line. For the mappings,
+//! see [`RejectionCode::meaning`](crate::outcome::RejectionCode::meaning) and [`ProblemCode::meaning`](crate::problem::ProblemCode::meaning).
 
 /// The status and the exit code of an answer.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

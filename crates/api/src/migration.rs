@@ -11,7 +11,7 @@ pub struct MigrationPlan {
     pub machine: String,
     /// The newest version of the machine.
     pub version: u64,
-    /// One row for each state of an older version that has instances.
+    /// The instances to migrate, grouped into one row for each pair of old version and state.
     pub rows: Vec<MigrationRow>,
 }
 
@@ -27,7 +27,8 @@ pub struct MigrationRow {
     pub to: Option<String>,
     /// The number of instances.
     pub instances: u64,
-    /// The reason why the instances cannot migrate. If `to` is present, the failure depends on the instance, and the reason names the first one.
+    /// The reason why the migration would fail. If `to` is absent, the reason applies to all instances of this row.
+    /// Otherwise it names the first instance that would fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
 }

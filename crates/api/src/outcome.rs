@@ -8,19 +8,20 @@ use serde::{Deserialize, Serialize};
 use crate::meaning::{Exit, Meaning, of};
 use crate::problem::Fate;
 
-/// The answer to a proposal: the outcome, and the steps of the proposal if the caller asked for them.
+/// The answer to a proposal: the outcome and, with `?explain=true`, a trace of the proposal through the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "AnswerFields")]
 pub struct Answer {
     /// Whether the proposal was committed, ignored or rejected.
     #[serde(flatten)]
     pub outcome: Outcome,
-    /// Each step from the node that received the proposal to the reply; only with `?explain=true`.
+    /// A trace of the proposal through the cluster (accepted, appended, committed and so on); only with `?explain=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explain: Option<Vec<ExplainStep>>,
 }
 
-/// The fields of all answers. A client reads them in one pass; the derived code for a tagged enum would first copy the whole answer.
+/// A deserialization helper with the fields of all kinds of answers, so that a client parses an answer in one pass.
+/// Serde's derived code for a tagged enum would first buffer the whole answer.
 #[derive(Deserialize)]
 pub(crate) struct AnswerFields {
     pub(crate) outcome: Option<OutcomeKind>,
@@ -52,7 +53,7 @@ pub(crate) enum OutcomeKind {
 }
 
 impl AnswerFields {
-    /// The error if an answer lacks a field.
+    /// The error message for an answer that lacks a required field.
     pub(crate) const INCOMPLETE: &str = "the answer lacks a field that its outcome needs";
 
     pub(crate) fn created(self) -> Option<Created> {
@@ -147,7 +148,7 @@ pub struct Ignored {
     pub term: u64,
 }
 
-/// A rejected proposal or creation. If the server rejects a command before it proposes it, there is no index, no term and no state.
+/// A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected the command before it reached the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Rejection {
     /// The machine-readable reason for the rejection.
@@ -330,7 +331,7 @@ pub struct Created {
 pub struct ExplainStep {
     /// The node on which the step took place.
     pub node: u64,
-    /// Microseconds since this node received the proposal. The clocks of two nodes are never compared.
+    /// The time of the step, in microseconds since `node` received the proposal. Times from different nodes are not comparable.
     pub at_us: u64,
     /// The kind of the step, with its details.
     #[serde(flatten)]

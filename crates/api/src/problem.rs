@@ -85,19 +85,19 @@ pub enum ProblemCode {
     TooSlow,
     /// The body is larger than the server accepts.
     TooLarge,
-    /// The request names a host that is not this server.
+    /// The host name in the request is not one of the names that this server accepts.
     UnknownHost,
     /// The route does not read bodies of this media type.
     UnsupportedMediaType,
     /// The definition has faults; the problem lists all of them.
     InvalidDefinition,
-    /// A queue is full: retry later.
+    /// The node is overloaded, and one of its queues is full: retry later.
     Overloaded,
     /// The disk of this node is full: another node may accept the request.
     DiskFull,
     /// The node was removed from the cluster: ask another node.
     Removed,
-    /// This version does not have the feature.
+    /// This version of Quorate does not support the requested feature.
     NotSupported,
     /// The node knows no leader, or does not reach it.
     NoLeader,
@@ -107,7 +107,7 @@ pub enum ProblemCode {
     NotReady,
     /// There was no answer in time: the outcome is unknown.
     TimedOut,
-    /// The cluster no longer has the answer: the request may have been applied before, and will not be applied again.
+    /// A retry came too late: the cluster no longer keeps replies for its request id. The retry is not applied, but an earlier attempt may have been.
     Forgotten,
     /// The session was never opened, or has expired.
     SessionUnknown,
@@ -152,7 +152,7 @@ impl ProblemCode {
 }
 
 impl Problem {
-    /// A problem of a request that was not applied.
+    /// Builds the error answer for a request that was not applied.
     pub fn new(code: ProblemCode, detail: impl Into<String>, hint: impl Into<String>) -> Problem {
         Problem {
             code,
@@ -165,8 +165,8 @@ impl Problem {
         }
     }
 
-    /// The HTTP status and the exit code. If the request was applied, or may have been, the exit code reports that instead of the kind of problem.
-    /// Otherwise a script would see "unavailable" and repeat the command.
+    /// Returns the HTTP status and the exit code of this problem. If the request was applied or may have been, the exit code is `Applied` or
+    /// `Unknown` for every kind of problem. This warns scripts that a retry could apply the request twice.
     pub const fn meaning(&self) -> Meaning {
         let Meaning { status, exit } = self.code.meaning();
         match self.fate {

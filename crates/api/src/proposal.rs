@@ -10,7 +10,7 @@ pub struct Propose {
     /// The name of the proposed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<String>,
-    /// The target state. The first event, in byte order, that leads there from the current state is taken.
+    /// The target state, as an alternative to `event`. If several events lead to this state, the cluster chooses the first by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// If present, an operator forces the state `to` even if no transition leads there. The value is the reason, which the history keeps.
@@ -19,7 +19,7 @@ pub struct Propose {
     /// Data of the caller, kept in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
-    /// The expected state of the instance. If it differs, the proposal is rejected as `conflict`.
+    /// The state or revision that the instance must have before the transition. Otherwise the proposal is rejected as `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
 }

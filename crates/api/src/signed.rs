@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::proposal::Propose;
 
-/// The first field of every signed text. A signature for another purpose is never valid for a proposal.
+/// The required `purpose` field of a signed proposal. It ensures that a text signed for another use is never accepted as a proposal.
 pub const PURPOSE: &str = "quorate proposal 1";
 
 /// The content of a signed text. The text is this object as JSON; the signature covers its exact bytes.

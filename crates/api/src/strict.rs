@@ -34,8 +34,8 @@ pub fn json_fault(error: &serde_json::Error) -> String {
         .replace("invalid type: sequence", "invalid type: array")
 }
 
-/// Looks for duplicate keys and for numbers that a parser would round. The caller has parsed the text before: the parser refuses invalid JSON and
-/// limits the nesting, and this function does neither.
+/// Checks a JSON text for duplicate keys, and for numbers that a parser would round.
+/// The caller must parse the text first, because this function checks neither the syntax nor the nesting depth.
 ///
 /// # Errors
 /// The first duplicate key or the first such number.
@@ -88,15 +88,15 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
     Ok(())
 }
 
-/// An object or an array that has not ended yet.
+/// A JSON object or array whose closing bracket the scan has not reached yet.
 #[derive(Default)]
 struct Level<'a> {
     is_object: bool,
-    /// Whether the key of the current member was read, so that the next string is its value.
+    /// In a JSON object: true after a key was read, until the next comma. While it is true, a string is a value and not a key.
     has_key: bool,
     key: Cow<'a, str>,
     keys: BTreeSet<Cow<'a, str>>,
-    /// The position of the current member, from 0.
+    /// The position of the current element in the JSON array or object, from 0.
     place: usize,
 }
 

@@ -30,7 +30,7 @@ pub enum TakeOutcome {
     Taken(Taken),
     /// No matching instance was found.
     None {
-        /// The value of `?after=` for the next call, if the caller continues to wait with the same request id.
+        /// The number of attempts so far to take an instance. To continue waiting with the same idempotency key, send it as `?after=`.
         after: u64,
     },
     /// The machine, the state or the event does not exist, or the condition is not valid.
@@ -52,7 +52,7 @@ pub struct Taken {
 }
 
 impl TakeOutcome {
-    /// The HTTP status and the exit code.
+    /// Returns the HTTP status and the command line's exit code for this outcome.
     pub const fn meaning(&self) -> Meaning {
         match self {
             TakeOutcome::Taken(_) => of(200, Exit::Ok),
@@ -101,7 +101,7 @@ pub struct DeletedMachine {
 }
 
 impl<T> Deletion<T> {
-    /// The HTTP status and the exit code.
+    /// Returns the HTTP status and the command line's exit code for this outcome.
     pub const fn meaning(&self) -> Meaning {
         match self {
             Deletion::Deleted(_) => of(200, Exit::Ok),

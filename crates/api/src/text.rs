@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// The text with every hidden character escaped, as in `\u{1b}`. Line breaks are escaped too, so that the text stays on one line.
+/// Escapes all control and invisible characters, as in `\u{1b}`. Line breaks are escaped too, so that the text stays on one line.
 pub fn plain(text: &str) -> Cow<'_, str> {
     escaped(text, |plain, hidden| match hidden {
         '\n' => plain.push_str("\\n"),
@@ -22,10 +22,10 @@ pub fn plain_lines(text: &str) -> Cow<'_, str> {
     Cow::Owned(text.split('\n').map(plain).collect::<Vec<_>>().join("\n"))
 }
 
-/// A JSON document with every hidden character escaped as in `\u001b`. A parser reads the same document: outside of strings JSON has no such
-/// characters except line breaks, and inside of strings line breaks are escaped already.
+/// Makes a JSON document safe to print: escapes control and invisible characters as in `\u001b`, but keeps line breaks.
+/// The parsed content does not change, because the escaped characters occur only inside JSON strings.
 pub fn plain_json(json: String) -> String {
-    // Nearly every answer is ASCII, which is quick to check without decoding.
+    // Fast path: serialized JSON that is plain ASCII needs no further escaping.
     if json.bytes().all(|byte| byte < 0x7f) {
         return json;
     }

@@ -35,7 +35,7 @@ pub struct TransactionStep {
     /// For a proposal: the data of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
-    /// For a proposal: the expected state of the instance.
+    /// For a proposal: the state or revision that the instance must have before the transition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
 }
@@ -51,7 +51,7 @@ pub enum TransactionOutcome {
     },
     /// The transaction was rejected, and no step was applied.
     Rejected {
-        /// The position of the rejected step, from 0. Absent if the transaction itself is not valid.
+        /// The position of the rejected step, from 0. Absent if the transaction was rejected as a whole, before any step ran.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         step: Option<u64>,
         /// The reason for the rejection.
@@ -73,7 +73,7 @@ pub enum StepOutcome {
 }
 
 impl TransactionOutcome {
-    /// The HTTP status and the exit code.
+    /// Returns the HTTP status and the command line's exit code for this outcome.
     pub const fn meaning(&self) -> Meaning {
         match self {
             TransactionOutcome::Committed { .. } => of(200, Exit::Ok),

@@ -22,7 +22,7 @@ use crate::server;
 /// The flags of `quorate-bench compare`.
 #[derive(clap::Args)]
 pub(crate) struct CompareArgs {
-    /// How long to measure each row, in seconds.
+    /// The duration of each single measurement, in seconds.
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
     /// The size of each value, in bytes.
@@ -169,7 +169,7 @@ fn etcd(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
         };
         let (before, begin) = (cpu()?, Instant::now());
         let end = begin + Duration::from_secs_f64(load.seconds);
-        // Calls share a few connections, as the client library of etcd does it.
+        // The concurrent callers share at most eight connections. The client library of etcd also shares connections between calls.
         let stubs = (0..window.min(8)).map(|_| stub(&leader)).collect::<Result<Vec<_>>>()?;
         let tasks = (0..window)
             .map(|key| tokio::spawn(closed_loop(stubs[key % stubs.len()].clone(), key, load.bytes, end)));

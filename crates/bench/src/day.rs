@@ -1,4 +1,4 @@
-//! Sends a day's volume of proposals within seconds. Memory and disk use must not grow with the number of proposals, and a
+//! Sends a day's volume of proposals within seconds. Memory use must not grow with the number of proposals, and a
 //! restarted node must answer quickly.
 
 use std::path::Path;
@@ -10,16 +10,17 @@ use crate::Load;
 use crate::embedded::Cluster;
 use crate::report::Measured;
 
-/// The number of parts of the measurement. After each part memory and disk use are read.
+/// The number of intervals into which the run is divided. Memory and disk use are sampled after each interval.
 const PARTS: u32 = 10;
-/// The part of the measurement after which memory use must not grow: the in-memory log is full, and several snapshots were taken.
+/// The index of the memory sample that ends the warm-up. By then the in-memory log is full and several snapshots were taken, so
+/// memory use must stop growing.
 const SETTLED: usize = 3;
 /// The allowed growth of memory use, in percent. It is not zero, because the allocator keeps some freed memory.
 const GROWTH_MAX_PERCENT: u64 = 20;
 /// The time limit for the first answer after a restart, in seconds.
 const RESTART_SECONDS_MAX: f64 = 2.0;
 
-/// The memory and disk use of each node after one part of the measurement.
+/// The memory and disk use of each node at one moment of the run.
 struct Sample {
     resident_kib: Vec<u64>,
     disk_kib: Vec<u64>,

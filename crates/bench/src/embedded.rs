@@ -15,7 +15,7 @@ use crate::slow_link::SlowLink;
 /// The largest number of bytes that one node may write in a measurement. Without it a long run at full speed could
 /// fill a small disk between two snapshots.
 const WRITTEN_BYTES_MAX: f64 = 8e9;
-/// The highest expected rate, in proposals per second. It converts `WRITTEN_BYTES_MAX` into a time limit.
+/// The highest expected rate, in proposals per second. Used to compute how long a run may last without exceeding `WRITTEN_BYTES_MAX`.
 const FASTEST_PER_S: f64 = 1e6;
 
 /// Measures a fresh cluster with `window` proposals in flight.
@@ -49,7 +49,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes below `dir`. The first proposal opens the session of the node, before anything is measured.
+    /// Starts three nodes with their data in `dir`. Sends warm-up proposals, so that opening the leader's client session is not measured.
     pub(crate) fn start(dir: &Path) -> Result<Cluster> {
         Cluster::start_with(dir, &[])
     }

@@ -20,10 +20,10 @@ const OVERHEAD_BYTES: usize = 32;
 /// The size of each node's file. It is filled before the measurement, and then overwritten in a loop.
 const FILE_BYTES: usize = 64 << 20;
 
-/// An acknowledgement: the node (0 and 1 are the followers, 2 is the leader) and its last durable proposal.
+/// An acknowledgement: the number of the node (0 and 1 are the followers, 2 is the leader), and the number of its last durable proposal.
 type Ack = (usize, u64);
 
-/// Measures `window` proposals of `bytes` bytes in flight for `seconds`.
+/// Measures replication without consensus for `seconds`. Keeps `window` proposals in flight, each of size `bytes`.
 pub(crate) fn run(window: usize, bytes: usize, seconds: f64, dir: &Path) -> Result<Measured> {
     let (acks_in, acks) = mpsc::channel::<Ack>();
     let mut children = Vec::new();
@@ -144,8 +144,7 @@ fn follower_process(number: usize, dir: &Path) -> Result<(Child, TcpStream)> {
     let (mut link, _) = listener.accept()?;
     link.read_exact(&mut [0; 8]).context("a follower of the floor did not begin")?;
     link.set_nodelay(true)?;
-    // If the leader is blocked in a write, the acknowledgements of the follower are never read. The time limit ends
-    // the measurement then.
+    // If the follower stops reading, a write of the leader could block for ever. The timeout ends the measurement in that case.
     link.set_write_timeout(Some(Duration::from_secs(30)))?;
     Ok((child, link))
 }
@@ -183,7 +182,7 @@ fn written_file(path: &Path) -> Result<File> {
     Ok(file)
 }
 
-/// Writes a batch after the last one, or at the beginning of the file if that is full.
+/// Writes `body` at the current position of the file. Wraps around to the beginning if `body` does not fit.
 fn write_again(file: &mut File, body: &[u8]) -> Result<()> {
     if file.stream_position()? + body.len() as u64 > FILE_BYTES as u64 {
         file.rewind()?;

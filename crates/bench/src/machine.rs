@@ -1,4 +1,4 @@
-//! The cost of declared machines: the memory of an instance, the time of a transition, the time of a restart, and how long
+//! Measures declared state machines: the memory per instance, the duration of a transition and of a restart, and how long
 //! proposals wait while many timeouts expire.
 
 use std::hint::black_box;
@@ -13,7 +13,7 @@ use quorate_machine::{Command, Expect, Format, Proposal, Registry, Reply, Wish, 
 /// The flags of `quorate-bench machine`.
 #[derive(Args, Clone)]
 pub(crate) struct MachineArgs {
-    /// The number of instances.
+    /// The number of state machine instances to create.
     #[arg(long, default_value_t = 1_000_000)]
     instances: u64,
     /// The number of timeouts that expire at the same time.
@@ -117,7 +117,7 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     node.ready().await?;
     node.wait(|status| status.feature_level >= u64::from(quorate_machine::CONTEXT_LEVEL)).await?;
     let now_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
-    // The instances have the same deadline, however long it takes to create them.
+    // Use an absolute deadline, so that the timeouts of all state machine instances expire together.
     let deadline_ms = now_ms + PREPARATION_MS;
     node.propose(define(&JOB.replacen(
         "timeout = \"30d\"",
@@ -236,7 +236,7 @@ fn per_unit(took: Duration, count: u64) -> f64 {
 
 /// The maximum number of transitions in one measurement. More would take longer and give the same result.
 const TRANSITIONS_MAX: u64 = 300_000;
-/// The time that is reserved for creating the instances. At its end all their timeouts expire together.
+/// The time allowed for creating the state machine instances, in milliseconds. After this time, all their timeouts expire together.
 const PREPARATION_MS: u64 = 20_000;
-/// The number of instances that are created at the same time.
+/// The number of state machine instances that are created concurrently.
 const CREATORS: u64 = 1_000;

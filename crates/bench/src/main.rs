@@ -1,5 +1,5 @@
-//! Measures throughput and latency of Quorate in real processes: three nodes over loopback, with fsync, in a closed
-//! loop. Each figure is compared with the physical limit of the machine in the same run.
+//! Measures throughput and latency of Quorate: three node processes over loopback, with fsync. Each caller waits for its answer
+//! before it proposes again. The results are compared with the floor: replication without consensus, measured in the same run.
 
 mod compare;
 mod day;
@@ -56,8 +56,8 @@ const EXAMPLES: &str = "Examples:
 enum What {
     /// Three processes that embed a node each. The process of the leader makes the proposals.
     Embedded(Load),
-    /// Three `quorate server` processes: proposals made over HTTP by this process, whose CPU counts too. Needs the binary
-    /// `quorate` beside this one.
+    /// Measures three `quorate server` processes over HTTP. The CPU time includes the load generator. The binary `quorate` must
+    /// be in the same folder as `quorate-bench`.
     Server(Load),
     /// How much one slow follower (at half speed, stopped, or behind a slow link) lowers the throughput of three nodes.
     SlowFollower(Load),
@@ -65,19 +65,19 @@ enum What {
     SlowClients(Load),
     /// How much 1,000 readers of the change feed lower the throughput.
     Watchers(Load),
-    /// Callers that exceed the limits of the nodes: their errors, the time until each error, and the memory of the nodes.
+    /// Overloads a cluster, and measures how many proposals it refuses, how quickly it refuses them, and the memory use of the nodes.
     Overload(Load),
-    /// A day's volume of proposals within seconds: memory and disk use must not grow, and a restarted node must answer quickly.
+    /// Sends a day's volume of proposals within seconds. Checks that memory use does not keep growing, and that a restarted node answers quickly.
     Day(Load),
-    /// The cost of reads: by rounds, by a lease, through a follower, and stale ones, compared with proposals; with 1, 64 and 1,000 callers.
+    /// Compares proposals with each kind of read (confirmed by heartbeats, by a lease, through a follower, stale), for 1, 64 and 1,000 callers.
     Reads(Load),
-    /// How long commands wait while a snapshot copies a million stored replies.
+    /// Measures how long commands wait while a snapshot copies a million replies that are stored in client sessions.
     Replies(Load),
-    /// Declared machines: memory of an instance, time of a transition, restart, and many timeouts at once.
+    /// Measures declared state machines: the memory per instance, the duration of a transition and of a restart, and the effect of many timeouts.
     Machine(machine::MachineArgs),
     /// Quorate compared with etcd, which must be installed: rate, latency and CPU time of transitions.
     Compare(compare::CompareArgs),
-    /// The physical limit alone: bytes, sockets and fsyncs without consensus.
+    /// Measures only the baseline of this machine: replication over sockets with fsync, but without consensus.
     Floor(Load),
     #[command(hide = true)]
     Node(node::NodeArgs),
@@ -100,14 +100,14 @@ struct Load {
     /// Measure with 1, 10, 100, 1000 and 4000 proposals in flight.
     #[arg(long)]
     sweep: bool,
-    /// Print one JSON object for each window instead of a table.
+    /// Print each result row as a JSON object instead of a table.
     #[arg(long)]
     json: bool,
     /// Where the nodes keep their data while they run; a fresh folder below it is made and removed.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// `embedded` and `server` with TLS on all connections, and one of 100 proposals traced. The servers must be built with the
-    /// feature `otlp`, and their metrics are read each second.
+    /// For `embedded` and `server`: use TLS on all connections, and trace one of 100 proposals. The servers must be built with
+    /// the feature `otlp`. Their metrics are read each second.
     #[arg(long)]
     production: bool,
     /// For `server`: the number of proposals in each request.

@@ -1,5 +1,5 @@
-//! One node of the embedded measurement: a state machine that counts, a closed loop on request of the parent process,
-//! and the counters of the node. Requests come on standard input, answers go to standard output.
+//! A child process of the `embedded` benchmark: one node with a state machine that counts commands. On request of the parent
+//! process, it generates load or reports its metrics. Requests come on standard input, answers go to standard output.
 
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ pub(crate) struct NodeArgs {
     /// The peer addresses of nodes 1, 2, 3.
     #[arg(long, value_delimiter = ',')]
     peers: Vec<String>,
-    /// Where this node listens, if that is not where its peers dial it.
+    /// The address on which this node listens, if it differs from its address in `--peers`.
     #[arg(long)]
     listen: Option<String>,
     /// The priority of this node for becoming the leader.
@@ -34,7 +34,7 @@ pub(crate) struct NodeArgs {
     /// How reads are confirmed: `round` or `lease`.
     #[arg(long, default_value = "round")]
     reads: String,
-    /// The folder with the certificates of all nodes. With it, one of 100 proposals is traced too.
+    /// The folder with the certificates of all nodes. If given, the node uses TLS and traces one of 100 proposals.
     #[arg(long)]
     production: Option<PathBuf>,
 }

@@ -14,18 +14,18 @@ use crate::report::Measured;
 /// them equally.
 const ROUNDS: usize = 5;
 
-/// The results of callers that exceed the limits of the nodes.
+/// The results of the overload benchmark, in which callers send more proposals than the cluster accepts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Overloaded {
-    /// Proposals that were answered in time.
+    /// The number of proposals that succeeded.
     pub(crate) answered: u64,
     /// Proposals refused as `Overloaded`.
     pub(crate) refused: u64,
-    /// The median time until a refusal.
+    /// The median latency of the refused proposals, in microseconds.
     pub(crate) refused_p50_us: u32,
-    /// The 99th percentile of the time until a refusal.
+    /// The 99th percentile of the latency of the refused proposals, in microseconds.
     pub(crate) refused_p99_us: u32,
-    /// The longest time until a refusal.
+    /// The highest latency of a refused proposal, in microseconds.
     pub(crate) refused_max_us: u32,
 }
 
@@ -46,7 +46,7 @@ impl Overloaded {
     }
 }
 
-/// A follower at half speed, a stopped one, and one with a slow link, each compared with three healthy nodes.
+/// Compares the throughput of a healthy cluster with three cases: one follower runs at half speed, is stopped, or has a slow link.
 pub(crate) fn slow_follower(load: &Load, dir: &Path) -> Result<()> {
     let (mut cluster, link) = embedded::Cluster::start_with_slow_link(dir)?;
     anyhow::ensure!(cluster.leader != SLOW, "the node behind the slow link does not lead");
@@ -97,11 +97,10 @@ pub(crate) fn slow_follower(load: &Load, dir: &Path) -> Result<()> {
 
 /// The position of the slow follower in the list of nodes.
 const SLOW: usize = 2;
-/// The speed of the slow link in bytes a second: much less than the proposals need.
+/// The bandwidth of the link to the slow follower, in bytes per second. It is far too low for the follower to keep up.
 const SLOW_LINK_BYTES_PER_S: u64 = 1 << 20;
 
-/// Callers with far more bytes in flight than the limits of a node: their errors, the time until each error, and the
-/// memory of the nodes.
+/// Overloads the leader with proposals. Prints how many were refused, how quickly they were refused, and the peak memory use of each node.
 pub(crate) fn overload(load: &Load, dir: &Path) -> Result<()> {
     let mut cluster = embedded::Cluster::start(dir)?;
     let before = cluster.resident_kib_max()?;
@@ -147,7 +146,7 @@ fn with_half_speed<T>(pid: u32, body: impl FnOnce() -> Result<T>) -> Result<T> {
         }
     });
     let result = body();
-    // If the thread has failed, the channel is closed, and `join` returns the reason.
+    // Stop the thread that pauses the follower. `send` fails only if that thread has failed already; `join` then returns its error.
     let _ = done.send(());
     brake.join().map_err(|_| anyhow::anyhow!("the brake of the follower panicked"))??;
     result

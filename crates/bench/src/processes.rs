@@ -47,7 +47,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Microseconds of processor time, user and system, of this process so far.
+    /// The CPU time that the child process has used so far (user and system), in microseconds.
     pub(crate) fn cpu_us(&self) -> Result<u64> {
         cpu_us(self.child.id())
     }

@@ -31,7 +31,8 @@ pub(crate) fn collector() -> Result<String> {
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
-            // The collector does not parse HTTP, and answers after every read. It may send too many answers, but the sender never waits.
+            // The trace collector does not parse HTTP: it sends "200 OK" after every read from the socket. So each request gets
+            // at least one response.
             std::thread::spawn(move || {
                 let mut bytes = vec![0; 64 * 1024];
                 while stream.read(&mut bytes).is_ok_and(|count| count > 0) {

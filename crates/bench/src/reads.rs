@@ -1,6 +1,6 @@
-//! The cost of each kind of read: linearizable reads confirmed by heartbeat rounds or by a lease, through the leader
-//! or a follower, and stale reads. They are compared with proposals on the same machine. The kinds take turns of
-//! equal length, so that other work on the machine affects them equally, and the median turn of each kind counts.
+//! Compares the cost of proposals, stale reads and linearizable reads (confirmed by heartbeats or by a lease, through the leader
+//! or a follower). The kinds of requests are measured alternately, so that other work on the machine affects them equally. The
+//! median of each kind is reported.
 
 use std::path::Path;
 
@@ -104,7 +104,7 @@ struct Row {
 }
 
 impl Row {
-    /// The median of each figure.
+    /// Builds a result row from repeated measurements: takes the median of the rate, of each latency and of the CPU time.
     fn of(turns: &[Measured]) -> Row {
         let middle = |figure: fn(&Measured) -> u64| {
             let mut figures: Vec<u64> = turns.iter().map(figure).collect();

@@ -10,11 +10,11 @@ use crate::node::Tally;
 
 /// The number of requests in each session. It is below the limit of stored replies, so the session keeps all of them.
 const REQUESTS_PER_SESSION: u64 = 250_000;
-/// The number of sessions.
+/// The number of client sessions that the benchmark fills with stored replies.
 const SESSIONS: u64 = 4;
 
-/// A single node receives a million requests in four sessions, acknowledges none of their replies, and takes
-/// snapshots meanwhile.
+/// Measures how long snapshots pause a single node that stores up to a million replies. Four client sessions send requests and
+/// never acknowledge the replies, so the node must keep them all.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
@@ -26,7 +26,7 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
             fill(&node, load, session).await?;
             let pauses = node.metrics().snapshot_pause.read();
             let longest = pauses.buckets.iter().rposition(|count| *count > 0);
-            // The limits of the buckets double, so the longest pause is known up to a factor of two.
+            // The histogram of snapshot pauses has power-of-two buckets, so the longest pause is known only within a factor of two.
             println!(
                 "{:>9} replies kept: {} snapshots, {} us in the mean, the longest below {} us",
                 session * REQUESTS_PER_SESSION,

@@ -13,13 +13,13 @@ pub(crate) struct Measured {
     pub(crate) p50_us: u32,
     pub(crate) p99_us: u32,
     pub(crate) p999_us: u32,
-    /// CPU of all processes, user and system, for each proposal.
+    /// The CPU time per proposal in microseconds: user and system time, summed over all processes.
     pub(crate) cpu_us_per_proposal: f64,
     /// The number of fsyncs, summed over all nodes.
     pub(crate) fsyncs: u64,
     /// The bytes written to the logs, summed over all nodes.
     pub(crate) bytes_written: u64,
-    /// Proposals that were answered in time.
+    /// The number of proposals that were answered during the run.
     pub(crate) proposals: u64,
     /// The proposals per second of the floor (replication without consensus) in the same run. `floor_p50_us` is its median latency.
     #[serde(skip_serializing_if = "Option::is_none")]

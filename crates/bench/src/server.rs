@@ -1,5 +1,5 @@
-//! The server measurement: three `quorate server` processes. This process makes the proposals over HTTP with the
-//! client library, and each client uses an instance of its own.
+//! Measures three `quorate server` processes. The benchmark process sends proposals over HTTP with the client library. Each
+//! concurrent caller uses its own state machine instance.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -44,7 +44,7 @@ impl Drop for Server {
     }
 }
 
-/// Three servers that are ready, with an instance for each proposal in flight.
+/// Three running servers, with one state machine instance for each concurrent proposal.
 pub(crate) struct Cluster {
     servers: Vec<Server>,
     /// The addresses for clients.
@@ -75,7 +75,7 @@ pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<M
     })
 }
 
-/// Keeps one proposal for each instance in flight on one gRPC stream. Returns the latencies in microseconds.
+/// Sends proposals on one gRPC stream, with one in flight for each state machine instance in `ids`. Returns the latencies in microseconds.
 async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let data = format!(r#"{{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
@@ -133,7 +133,7 @@ struct Decided {
 }
 
 impl Cluster {
-    /// Starts the servers below `dir`. Their certificates are in `dir/certs`, if `load` asks for them.
+    /// Starts the servers with their data in `dir`. With `load.production`, they use TLS with new certificates in `dir/certs`.
     pub(crate) async fn start(load: &Load, window: usize, dir: &Path) -> Result<Cluster> {
         let certificates = load.production.then(|| dir.join("certs"));
         let mut tls = None;
@@ -160,7 +160,7 @@ impl Cluster {
         Ok(Cluster { servers, addresses, client, ids })
     }
 
-    /// Proposes to all instances without pause for `load.seconds`, and returns the measured figures.
+    /// Sends proposals to all state machine instances without pause for `load.seconds`, and returns the results.
     pub(crate) async fn measure(&self, load: &Load) -> Result<Measured> {
         let before = self.totals().await?;
         let begin = Instant::now();
@@ -193,12 +193,12 @@ impl Cluster {
         }
     }
 
-    /// The term. It rises if the leader changes.
+    /// Reads the current Raft term from the metrics of a server. Used to detect leader changes.
     pub(crate) async fn term(&self) -> Result<u64> {
         metric(&self.client.metrics().await?, "quorate_term")
     }
 
-    /// Processor time of the servers and of this process in microseconds, fsyncs and written bytes of the servers so far.
+    /// Returns three totals so far: the CPU time of the servers and this process in microseconds, the servers' fsyncs, and their written log bytes.
     async fn totals(&self) -> Result<[u64; 3]> {
         let mut totals = [cpu_us(std::process::id())?, 0, 0];
         for server in &self.servers {
@@ -293,7 +293,7 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
                     let now = Instant::now();
                     latencies.push(u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX));
                     since = now;
-                    // Stop only after `reset`: the next measurement needs the instance in its initial state.
+                    // Stop only after the event `reset`: the next measurement needs the state machine instance in its initial state.
                     if now >= end && *event == "reset" {
                         break;
                     }

@@ -24,7 +24,7 @@ const HALF_OPEN: usize = 200;
 const PAIRS: usize = 10;
 /// The pause of a slow client before it sends the next byte, and before it reconnects.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The time in which the slow clients connect, before anything is measured.
+/// How long to wait for the slow clients or feed readers to connect, before a measurement begins.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 
 /// Measures the throughput with and without slow clients. Prints the rates and their median ratio.
@@ -47,7 +47,8 @@ pub(crate) fn measure_watchers(load: &Load, dir: &Path) -> Result<()> {
     })
 }
 
-/// Measures the throughput alternately without and with the clients that `start` starts. Prints the rates and their median ratio.
+/// Measures the throughput alternately without and with extra clients, which the closure `start` connects. Prints both rates of
+/// each pair, and the median of their ratios.
 async fn pairs(
     cluster: &Cluster,
     load: &Load,
@@ -71,7 +72,8 @@ async fn pairs(
     Ok(())
 }
 
-/// Connects readers, which stay connected until the result is dropped. Each reader follows an instance that gets proposals, or an instance that does not exist.
+/// Connects readers of the change feed, which stay connected until the result is dropped. Each reader watches a different state
+/// machine instance. Some of these instances may not exist.
 fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
     let readers = (0..SLOW).zip(addresses.iter().cycle());
     readers
@@ -129,13 +131,13 @@ async fn send_slowly(connector: &TlsConnector, address: &str, open: &AtomicUsize
 async fn half_open(address: &str, open: &AtomicUsize) -> Result<()> {
     let mut tcp = TcpStream::connect(address).await?;
     let _counted = Counted::new(open);
-    // The head of a `ClientHello` of 512 bytes, without the rest.
+    // Announce a TLS `ClientHello` of 512 bytes, but send only its first byte.
     tcp.write_all(&[22, 3, 1, 2, 0, 1]).await?;
     tcp.read_u8().await?;
     Ok(())
 }
 
-/// Counts an open connection.
+/// A guard that adds one to the counter of open connections until it is dropped.
 struct Counted<'a>(&'a AtomicUsize);
 
 impl<'a> Counted<'a> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-/// A forwarding address in front of a node.
+/// A TCP proxy in front of a node, with an adjustable bandwidth limit.
 pub(crate) struct SlowLink {
     address: String,
     /// The limit in bytes a second; 0 for none.
@@ -26,7 +26,7 @@ impl SlowLink {
         let limit = Arc::clone(&bytes_per_s);
         std::thread::spawn(move || {
             for caller in listener.incoming().flatten() {
-                // If the node does not listen yet, its peers connect again.
+                // If the target node does not listen yet, drop the incoming connection. The peer will reconnect.
                 if let Ok(called) = TcpStream::connect(&to) {
                     join(&caller, &called, &limit);
                 }
@@ -72,5 +72,5 @@ fn carry(mut from: TcpStream, mut to: TcpStream, limit: &AtomicU64) {
     let _ = to.shutdown(Shutdown::Both);
 }
 
-/// The size of the buffer in bytes.
+/// The size of the buffer for forwarding data between two sockets, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -1,6 +1,6 @@
 //! Translates the hints of a server for the command line: HTTP routes become commands, and parameters become flags.
 
-/// Replaces each route in backquotes by its command.
+/// Rewrites a hint from the server for CLI users: each HTTP route in backquotes becomes the equivalent `quorate` command.
 pub(crate) fn for_command_line(hint: &str) -> String {
     let parts = hint.split('`').enumerate().map(|(place, part)| match command_of(part) {
         Some(command) if place % 2 == 1 => command,

@@ -32,7 +32,7 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-/// Flags that every command takes. `clap` could read the variables, but then it would show the flags in each usage line, as if they were required.
+/// Flags that every command takes. Their environment variables are read without `clap`, which would show the flags as required in usage lines.
 #[derive(Args, Debug)]
 pub(crate) struct Common {
     /// Addresses of nodes, separated by commas; every node can answer every command [env: QUORATE_ENDPOINTS] [default: 127.0.0.1:7480]
@@ -82,7 +82,7 @@ impl Common {
     }
 }
 
-/// The command line. `--help` of commands that need no cluster does not show the flags for it.
+/// Builds the `clap` parser. Commands that do not connect to a cluster hide connection flags such as `--endpoint` in their `--help`.
 pub(crate) fn command_line() -> clap::Command {
     let all = Arguments::command();
     let hidden = |flags: &[&str]| {
@@ -165,7 +165,7 @@ pub(crate) enum Command {
         /// The machine and the id; without an id the server chooses one
         #[arg(value_name = "MACHINE[/ID]")]
         target: String,
-        /// The values of its context that differ from the defaults: a JSON object
+        /// Initial values for the context of the instance, as a JSON object; they override the defaults
         #[arg(long, value_name = "JSON")]
         context: Option<String>,
         #[command(flatten)]
@@ -173,7 +173,7 @@ pub(crate) enum Command {
     },
     /// Propose an event or a target state to an instance
     Propose(ProposeArgs),
-    /// Move the oldest instance of a state, without naming it: the next job for a worker
+    /// Propose an event to the oldest instance in a state; a worker gets its next job this way
     Take(TakeArgs),
     /// Apply several creations and proposals, all or none
     Transact(TransactArgs),
@@ -183,7 +183,7 @@ pub(crate) enum Command {
     Migrate {
         /// The machine
         machine: String,
-        /// Only show where they would go
+        /// Only show the states to which the instances would migrate
         #[arg(long)]
         dry_run: bool,
     },
@@ -251,12 +251,12 @@ pub(crate) enum Command {
         #[arg(long, value_name = "POSITION")]
         from: Option<Position>,
     },
-    /// Send all changes to web addresses
+    /// Manage webhooks, which send each change to a URL
     #[command(subcommand, arg_required_else_help = true)]
     Hooks(HookCommand),
     /// Propose the rows of a file; run the command again to continue
     Import(ImportArgs),
-    /// Show the nodes, the rate and the machines, again and again
+    /// Show a live view of the nodes, the commit rate and the machines
     Top(TopArgs),
     /// Say why the cluster does not serve, or serves slowly, and what to do
     Why,
@@ -274,7 +274,7 @@ pub(crate) enum Command {
     /// Show the settings of a node
     #[command(subcommand, arg_required_else_help = true)]
     Config(ConfigCommand),
-    /// Collect what helps to find the cause of a problem
+    /// Collect diagnostic data for a bug report
     #[command(subcommand, arg_required_else_help = true)]
     Debug(DebugCommand),
     /// Print a completion script
@@ -292,7 +292,7 @@ pub(crate) enum HookCommand {
     List,
     /// Add a hook, or change the settings of one
     Set {
-        /// The name
+        /// The name of the hook
         name: String,
         /// The address that gets a request for each change
         url: String,
@@ -308,20 +308,20 @@ pub(crate) enum HookCommand {
     },
     /// Stop a hook for now
     Pause {
-        /// The name
+        /// The name of the hook
         name: String,
     },
-    /// Go on with a hook, also after an error or a restored backup
+    /// Resume a hook after a pause, an error or the restore of a backup
     Resume {
-        /// The name
+        /// The name of the hook
         name: String,
-        /// The changes after this position [default: those that it has not got yet]
+        /// Send the changes after this feed position [default: all changes not yet delivered]
         #[arg(long, value_name = "POSITION")]
         from: Option<Position>,
     },
     /// Delete a hook
     Delete {
-        /// The name
+        /// The name of the hook
         name: String,
     },
 }
@@ -329,11 +329,11 @@ pub(crate) enum HookCommand {
 /// The formats of a picture.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum DiagramFormat {
-    /// For the terminal
+    /// Plain text, for the terminal
     Text,
-    /// For web pages
+    /// An SVG image, for web pages
     Svg,
-    /// For Markdown
+    /// Mermaid source, for Markdown
     Mermaid,
 }
 
@@ -346,7 +346,7 @@ pub(crate) struct DevArgs {
     /// The data folder of all nodes; the data stays when the cluster stops
     #[arg(long, default_value = "./quorate-data", value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// The client port of node 1; each further node gets a port that is 10 higher, and the next port for its peers; the console gets the port after those of node 1. 0: any free ports
+    /// The client port of node 1. PORT+1 is its peer port and PORT+2 the web console; each further node adds 10. 0: any free ports
     #[arg(long, default_value_t = 7480, value_name = "PORT")]
     pub(crate) api_port: u16,
     /// Make certificates, and encrypt all connections
@@ -360,12 +360,12 @@ pub(crate) struct DevArgs {
 /// Commands about certificates.
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertCommand {
-    /// Make the authority that signs all certificates of a cluster
+    /// Make the certificate authority that signs all certificates of a cluster
     Init {
         /// The name in all certificates; nodes refuse certificates of another domain
         #[arg(long, default_value = "quorate", value_name = "NAME")]
         domain: String,
-        /// The folder of the authority
+        /// The folder of the certificate authority
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
     },
@@ -374,7 +374,7 @@ pub(crate) enum CertCommand {
         /// The node ids, each with the names and addresses at which clients reach the node
         #[arg(required = true, value_name = "ID[=HOST,...]")]
         nodes: Vec<String>,
-        /// The folder of the authority
+        /// The folder of the certificate authority
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
         /// The number of days until the certificates expire
@@ -385,7 +385,7 @@ pub(crate) enum CertCommand {
     Client {
         /// The name of the client
         name: String,
-        /// The folder of the authority
+        /// The folder of the certificate authority
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
         /// The number of days until the certificate expires
@@ -401,7 +401,7 @@ pub(crate) enum TokenCommand {
     Create {
         /// The name of the user or program, as the history shows it
         name: String,
-        /// reader, proposer, definer or operator, each with the rights of those before; with a prefix only for machines whose names start with it
+        /// reader, proposer, definer or operator; each role includes the earlier ones. PREFIX limits the role to machines whose names start with it
         #[arg(long = "role", required = true, value_name = "ROLE[:PREFIX]")]
         roles: Vec<String>,
         /// Make no token, but give the roles to the client certificate with this name
@@ -412,7 +412,7 @@ pub(crate) enum TokenCommand {
     List,
     /// Refuse a token from now on, on all nodes, or take the roles from a client certificate
     Revoke {
-        /// The name
+        /// The name of the user or program
         name: String,
     },
 }
@@ -420,7 +420,7 @@ pub(crate) enum TokenCommand {
 /// Commands about keys for signed proposals.
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeyCommand {
-    /// Make a key for a user or program of `quorate token list`; the cluster gets only the public key
+    /// Make a signing key for a user or program that `quorate token list` shows; the cluster gets only the public key
     Create {
         /// The name of the user or program
         name: String,
@@ -471,7 +471,7 @@ pub(crate) struct ServerArgs {
     /// The format of the program's log: text or json
     #[arg(long, value_name = "FORMAT")]
     pub(crate) log_format: Option<String>,
-    /// A byte on stdin stops the node together with all others, and the end of stdin ends it at once; `dev` runs its nodes with this flag
+    /// Let `quorate dev` control this node through stdin: a byte shuts it down gracefully, and closing stdin ends it at once
     #[arg(long, hide = true)]
     pub(crate) attached: bool,
     /// Any other setting
@@ -496,7 +496,7 @@ pub(crate) struct ProposeArgs {
     /// The instance
     #[arg(value_name = "MACHINE/ID")]
     pub(crate) target: String,
-    /// The event
+    /// The event to propose
     #[arg(required_unless_present = "to", conflicts_with = "to")]
     pub(crate) event: Option<String>,
     /// A target state instead of an event
@@ -519,7 +519,7 @@ pub(crate) struct ProposeArgs {
     pub(crate) expect_state: Option<String>,
     #[command(flatten)]
     pub(crate) repetition: Repetition,
-    /// Sign the proposal with a key of `quorate key create`
+    /// Sign the proposal with a key file made by `quorate key create`
     #[arg(long, value_name = "KEYFILE")]
     pub(crate) sign: Option<PathBuf>,
     /// The cluster does not apply the signed proposal after this time, in milliseconds since 1970 [default: in 10 minutes]
@@ -528,7 +528,7 @@ pub(crate) struct ProposeArgs {
     /// Show each step of the proposal with its time
     #[arg(long)]
     pub(crate) explain: bool,
-    /// Send the spans of the proposal to the collector of the nodes; without a W3C trace context begin a new trace
+    /// Trace the proposal with OpenTelemetry; give a W3C traceparent to continue a trace, or no value to start a new one
     #[arg(long, value_name = "TRACEPARENT", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub(crate) trace: Option<String>,
 }
@@ -545,7 +545,7 @@ pub(crate) struct CheckArgs {
     /// Play events on a new instance and show each step, as in 'pay {"amount":30}, +30m, ann: ship'; +30m lets time pass, and ann is the caller
     #[arg(long, value_name = "STEPS")]
     pub(crate) run: Option<String>,
-    /// The context of this instance: a JSON object
+    /// The initial context of the instance that --run creates: a JSON object
     #[arg(long, value_name = "JSON", requires = "run")]
     pub(crate) context: Option<String>,
 }
@@ -580,10 +580,10 @@ pub(crate) struct DeleteArgs {
 pub(crate) struct TakeArgs {
     /// The machine
     pub(crate) machine: String,
-    /// The state
+    /// The state from which to take an instance
     #[arg(long)]
     pub(crate) state: String,
-    /// The event
+    /// The event to propose to the instance
     pub(crate) event: String,
     /// Only an instance that fulfils this condition, as in 'ctx.region == "eu"'
     #[arg(long = "where", value_name = "CONDITION")]
@@ -607,7 +607,7 @@ pub(crate) struct Repetition {
     /// The time since you first sent this command with the same key, as in 5m
     #[arg(long, value_name = "DURATION", requires = "key", value_parser = duration)]
     age: Option<Duration>,
-    /// The user for whom you send the command; it stands in the history
+    /// The user on whose behalf you send the command; the history records this name
     #[arg(long, value_name = "NAME")]
     actor: Option<String>,
 }
@@ -641,7 +641,7 @@ pub(crate) struct RecoverArgs {
     /// Make the new cluster in this new folder; without this flag nothing is changed
     #[arg(long, value_name = "NEW-DIR", requires = "give_up")]
     pub(crate) into: Option<PathBuf>,
-    /// Confirm the id of the lost cluster: writes that only the missing nodes had are lost forever
+    /// The id of the lost cluster; with it you accept that writes stored only on the missing nodes are lost forever
     #[arg(long, value_name = "CLUSTER", requires = "into")]
     pub(crate) give_up: Option<String>,
 }
@@ -705,7 +705,7 @@ pub(crate) enum ClusterCommand {
 /// Commands about backups.
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupCommand {
-    /// Take a backup while the cluster serves: it holds every write that was acknowledged before
+    /// Back up a running cluster; the backup has every write that was acknowledged before this command
     Create {
         /// The new file [default: quorate-TIME.backup]
         #[arg(long, value_name = "FILE")]
@@ -754,7 +754,7 @@ pub(crate) enum ConfigCommand {
 pub(crate) enum DebugCommand {
     /// Write the status, the settings and the metrics of all nodes into one archive, without secrets
     Zip {
-        /// The new file [default: quorate-debug-TIME.zip]
+        /// The archive to create [default: quorate-debug-TIME.zip]
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
     },

@@ -49,8 +49,8 @@ impl Context {
         }
     }
 
-    /// A hint for an unknown machine. `None` if the machine exists or the cluster does not answer. `said` is the message of the cluster: if it suggests a
-    /// name, the hint does not repeat it.
+    /// Builds a hint for an unknown machine name. `None` if the machine exists or the cluster does not answer.
+    /// `said` is the cluster's error message. The hint suggests a similar name only if `said` suggests none.
     pub(crate) async fn similar_machine(&self, machine: &str, said: &str) -> Option<String> {
         let known = self.client.within(HINT_TIMEOUT).machines(Some(PAGE_LEN), None).await.ok()?;
         let names = known.machines.iter().map(|known| known.machine.as_str());

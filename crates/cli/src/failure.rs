@@ -38,7 +38,7 @@ impl Failure {
         Failure { hint: Some(hint.into()), ..self }
     }
 
-    /// The cluster has applied the command, but the answer cannot be shown.
+    /// Marks a failure that occurred after the cluster had applied the command, for example while printing the answer.
     #[must_use]
     pub(crate) fn after_the_answer(self) -> Failure {
         Failure { exit: Exit::Applied, what: format!("the command was applied, but {}", self.what), ..self }
@@ -54,7 +54,7 @@ impl Failure {
         Failure { what: format!("{}. Nothing was changed", failure.what), ..failure }
     }
 
-    /// A file that could not be used.
+    /// Builds the failure for an I/O error on `path`. `doing` is the verb for the message, such as "read".
     pub(crate) fn file(path: &Path, doing: &str, error: &std::io::Error) -> Failure {
         Failure::new(Exit::Error, format!("cannot {doing} {}: {error}", path.display()))
     }

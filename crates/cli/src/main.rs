@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let ran = match runtime {
         Ok(runtime) => {
-            // A boxed future is compiled once, and not for each kind of runtime: the first build is 15 s shorter.
+            // Box the future, so that its code is not compiled again for each tokio scheduler. This makes a clean build 15 s faster.
             let run: Pin<Box<dyn Future<Output = _>>> = Box::pin(run(&common, command));
             runtime.block_on(run)
         }
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     ExitCode::from(exit.code())
 }
 
-/// Runs the command. Commands without a cluster make no client, so that they work with an invalid QUORATE_ENDPOINTS.
+/// Runs the command. A client is created only for commands that need a cluster, so the others work even if `QUORATE_ENDPOINTS` is invalid.
 async fn run(common: &Common, command: Command) -> Result<Exit, Failure> {
     let output = &mut Output::new(common.output);
     let context = || Context::new(common);

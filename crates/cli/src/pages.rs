@@ -23,8 +23,8 @@ pub(crate) trait Page: Serialize {
     fn parts(&mut self) -> (&mut Vec<Self::Row>, &mut Option<Self::Next>);
 }
 
-/// Requests and writes pages until there are `limit` rows. The format `json` is one document with all rows. If `limit` cuts
-/// a table short, this returns the position of the next page.
+/// Fetches and prints a list page by page, up to `limit` rows. With the format `json`, all pages are merged into one document.
+/// If the output is a table and more rows remain, returns the position of the next page.
 pub(crate) async fn show<P: Page>(
     context: &mut Context,
     limit: Option<u64>,
@@ -41,7 +41,7 @@ pub(crate) async fn show<P: Page>(
         let page_len = u32::try_from(left.min(u64::from(PAGE_LEN))).unwrap_or(PAGE_LEN);
         let mut page = request(context, page_len, next).await?;
         let (rows, after) = page.parts();
-        // A page of a history may have a few rows more than the limit. All of them are shown, because the next page starts after them.
+        // A history page may have more rows than requested. Print them all: the next page starts after them, so omitted rows would be missed.
         left = left.saturating_sub(rows.len() as u64);
         next = after.clone();
         match context.output.format {

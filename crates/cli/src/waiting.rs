@@ -29,10 +29,10 @@ pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: D
         }
         let answers = ask_all(&config, STATUS_TIMEOUT).await;
         if answers.iter().all(has_no_listener) {
-            // No node listens. Most commands soon fail with exactly that error, so wait before reporting it. An import keeps retrying.
+            // All endpoints refuse connections. Delay the message: most commands soon fail with the same error, which would be printed twice.
             tokio::time::sleep(SILENCE_MAX).await;
         }
-        // The answer may have arrived in the meantime.
+        // Check again: the waiting command may have got its answer while this task asked the nodes for their status.
         if waits() {
             let reason = reason(&answers);
             note(&format!("waiting: {reason} (the command gives up after {timeout}, see --timeout)"));

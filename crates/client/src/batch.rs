@@ -93,7 +93,7 @@ async fn gather(client: Client, mut waiting: mpsc::Receiver<Waiting>) {
             return;
         }
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        // More proposals may have been queued during the wait for the semaphore.
+        // More proposals may have arrived while this task waited for a free request slot. Add them to the same batch.
         while gathered.len() < BATCH_LEN_MAX
             && let Ok(more) = waiting.try_recv()
         {

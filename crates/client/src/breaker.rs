@@ -108,7 +108,7 @@ impl Breaker {
         let opens = match self.state {
             BreakerState::Closed => self.failures_in_a_row >= self.policy.failures_max,
             BreakerState::HalfOpen => true,
-            // This call was sent before the breaker opened.
+            // The breaker is already open, so the failed call was sent before it opened. Do not extend the open time.
             BreakerState::Open => false,
         };
         if opens {

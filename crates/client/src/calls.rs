@@ -35,7 +35,7 @@ use crate::signing::{SignedPropose, SigningKey};
 /// The id of a write. If the same write is sent again with the same id, it is applied once, and the client gets the first answer again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestId {
-    /// A key for the header `Idempotency-Key`. The cluster keeps the answer until newer answers need the space.
+    /// An idempotency key, sent in the header `Idempotency-Key`. The cluster stores the answer for retries until newer answers evict it.
     Key(String),
     /// A sequence number in an open session, sent in the header `Quorate-Request`.
     Session(SessionRequest),
@@ -60,14 +60,15 @@ pub enum DefinitionFormat {
 /// Options of a write.
 #[derive(Clone, Default, Debug)]
 pub struct WriteOptions {
-    /// The request id. Without one the client does not repeat a call that may have been applied.
+    /// The id that lets the cluster recognise a retry. If it is `None`, the client does not retry a call that may have been applied.
     pub request_id: Option<RequestId>,
-    /// How long ago an earlier call sent the same request for the first time; zero if this call is the first. With this age the cluster can refuse a
-    /// request that it may have applied and forgotten. Without the age a key prevents duplicates only for 30 s.
+    /// The time since this request was first sent; zero unless you repeat an earlier call.
+    /// The cluster forgets old idempotency keys. It uses the age to refuse a retry whose key it may have forgotten.
+    /// If a repeated call omits the age, the key prevents duplicates only for 30 s.
     pub age: Duration,
     /// The name of the caller, for the history.
     pub actor: Option<String>,
-    /// Whether the answer to a proposal lists its steps.
+    /// Whether the answer should list the steps that the proposal went through in the cluster, with their times.
     pub explain: bool,
     /// The W3C trace context (`traceparent`) of the caller's span, so that the spans of the cluster are in the same trace.
     pub traceparent: Option<String>,
@@ -94,7 +95,7 @@ pub struct ListQuery {
 const WAIT_MAX: Duration = Duration::from_millis(800);
 
 impl Client {
-    /// `PUT /v1/machines/{machine}`: applies a definition. Idempotent, so the client repeats it.
+    /// `PUT /v1/machines/{machine}`: applies a machine definition. The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`]. A definition with faults is `Refused`, and the problem lists the faults.
@@ -170,7 +171,8 @@ impl Client {
         self.call(&write(proposals_path(machine, id, options), propose, options)?).await
     }
 
-    /// Sends a signed proposal. The signed text has the key and the signer, so `options.request_id` and `options.actor` are not used.
+    /// Sends a signed proposal. `options.request_id` and `options.actor` are ignored, because `signed` already contains an
+    /// idempotency key and the signer's name.
     ///
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
@@ -227,7 +229,7 @@ impl Client {
     ) -> Result<TakeOutcome, ClientError> {
         let (until, mut after) = (Instant::now() + wait, None);
         loop {
-            // The wait of each request must be shorter than the timeout of an attempt.
+            // Split a long wait into several requests, so that no request exceeds the client's request timeout.
             let left = until.saturating_duration_since(Instant::now()).min(WAIT_MAX);
             let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
             let query = [("wait", wait), ("after", after.map(|after: u64| after.to_string()))];
@@ -291,8 +293,8 @@ impl Client {
         self.call(&call(Method::GET, format!("/v1/machines/{}/migration", encode(machine)))).await
     }
 
-    /// `POST /v1/machines/{machine}/migration`: moves some instances to the newest version. Repeat it with the cursor of the answer until there is none.
-    /// Idempotent, because each instance moves once, so the client repeats it.
+    /// `POST /v1/machines/{machine}/migration`: migrates one batch of instances to the newest version of the machine.
+    /// If the answer has a cursor, call this again with that cursor. No instance migrates twice, so the client retries after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -347,7 +349,7 @@ impl Client {
         self.call(&call(Method::GET, path)).await
     }
 
-    /// `POST /v1/sessions`: opens a session. If it is open already, nothing changes, so the client repeats the call.
+    /// `POST /v1/sessions`: opens a session. The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -358,7 +360,8 @@ impl Client {
         self.call(&call).await
     }
 
-    /// `GET /v1/cluster`: the state of each member. If the first node does not reach the leader, this is the answer of the node that reaches the most members.
+    /// `GET /v1/cluster`: returns the state of each member. If the answering node cannot reach the leader, the client also asks the other endpoints
+    /// and returns the most complete answer.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -383,8 +386,7 @@ impl Client {
         Ok(String::from_utf8_lossy(&self.answer(&call).await?.body).into_owned())
     }
 
-    /// `POST /v1/cluster/transfer`: hands the leadership over. The client repeats the call if `to` is given: if that node leads already, the call
-    /// succeeds.
+    /// `POST /v1/cluster/transfer`: transfers the leadership. If `to` is given, the call is idempotent and the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -395,8 +397,8 @@ impl Client {
         self.change(&call).await
     }
 
-    /// `POST /v1/cluster/members`: adds a node. The client repeats the call if the id is given: if the node is a member already, at the same address, the
-    /// call succeeds.
+    /// `POST /v1/cluster/members`: adds a node. If `add.id` is set, the call is idempotent and the client retries it after a failure.
+    /// Adding an existing member with the same id and address succeeds.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -406,7 +408,8 @@ impl Client {
         self.change(&call).await
     }
 
-    /// `POST /v1/cluster/members/{node}/promote`: makes a learner a voter as soon as it has caught up. Idempotent, so the client repeats it.
+    /// `POST /v1/cluster/members/{node}/promote`: makes a learner a voter as soon as it has caught up.
+    /// The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -432,7 +435,7 @@ impl Client {
         self.call(&call(Method::GET, "/v1/principals".to_owned())).await
     }
 
-    /// `PUT /v1/principals/{name}`: adds a principal. If it exists with the same token and roles, nothing changes, so the client repeats the call.
+    /// `PUT /v1/principals/{name}`: adds a principal. The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -455,8 +458,8 @@ impl Client {
         self.call(&Call { method: Method::DELETE, ..write(path, &(), &once)? }).await
     }
 
-    /// `PUT /v1/principals/{name}/key`: gives the public key of a principal to the cluster, and stores the id of the cluster in `key`. Idempotent, so the
-    /// client repeats the call.
+    /// `PUT /v1/principals/{name}/key`: registers the public key of a principal, and stores the cluster id in `key`.
+    /// The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -469,7 +472,7 @@ impl Client {
         Ok(changed)
     }
 
-    /// `DELETE /v1/principals/{name}/key`: revokes the public key of a principal. Idempotent, so the client repeats the call.
+    /// `DELETE /v1/principals/{name}/key`: revokes a principal's public key. The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -486,7 +489,7 @@ impl Client {
         self.call(&call(Method::GET, "/v1/hooks".to_owned())).await
     }
 
-    /// `PUT /v1/hooks/{name}`: adds a hook or changes its settings. Idempotent, so the client repeats the call.
+    /// `PUT /v1/hooks/{name}`: adds a webhook or changes its settings. The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -573,7 +576,7 @@ fn write<T: Serialize>(path: String, body: &T, options: &WriteOptions) -> Result
     Ok(Call { age, headers, body: json(body)?, repeatable, ..call(Method::POST, path) })
 }
 
-/// Builds an HTTP header. If `value` is invalid, the error calls it `what`, because the caller does not know the header names.
+/// Builds an HTTP header. `what` is a user-friendly name of the value, for the error message if the value is invalid.
 fn header(name: &'static str, what: &str, value: &str) -> Result<(HeaderName, HeaderValue), ClientError> {
     let value = HeaderValue::from_str(value).map_err(|_| {
         ClientError::Invalid(format!("invalid {what} {value:?}: use ASCII letters, digits and punctuation"))

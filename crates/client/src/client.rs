@@ -31,7 +31,7 @@ struct Shared {
     exchange: Exchange,
     retry: RetryPolicy,
     hedge_after: Duration,
-    /// The start of the clock for the circuit breakers.
+    /// When the client was created. The circuit breakers measure time from this instant.
     started: Instant,
     knowledge: Mutex<Knowledge>,
 }
@@ -41,11 +41,11 @@ struct Shared {
 struct Knowledge {
     endpoints: Endpoints,
     jitter: Jitter,
-    /// The last failure of each endpoint that has not answered since. If all circuit breakers are open, a call returns these failures.
+    /// The last failure of each endpoint that is still failing. A call reports these failures if it sends nothing because all breakers are open.
     failures: Failures,
     /// The number of calls in progress.
     calls_open: usize,
-    /// Since when the calls in progress have had no answer: the time of the last answer, or the start of the first call if that is later.
+    /// When the current wait for an answer began. It is reset by each final answer, and when a call starts while no other call is in progress.
     waiting_since: Instant,
     /// The endpoints of nodes that were removed from the cluster.
     removed: BTreeSet<String>,
@@ -64,7 +64,7 @@ struct Attempts {
     count: u32,
     /// The time at which the call times out. `None` if it has no timeout.
     deadline: Option<Instant>,
-    /// Whether any attempt may have been applied. It stays true: the refusal of a later attempt says nothing about an earlier attempt.
+    /// Whether any attempt of the call may have been applied. Once set, it stays true, even if a later attempt is refused.
     unknown: bool,
     failures: Failures,
 }
@@ -135,8 +135,8 @@ impl Client {
         read(call, &self.answer(call).await?)
     }
 
-    /// Sends a membership change or a leadership transfer. Most of them must not be sent twice, and a node that hangs or is
-    /// cut off would block them until the timeout. So the client first looks for a node that reaches the leader.
+    /// Sends a membership change or a leadership transfer, preferably to a node that can reach the leader.
+    /// The node is chosen first, because most of these calls cannot be retried safely if the node hangs or is partitioned.
     pub(crate) async fn change<T: DeserializeOwned>(&self, call: &Call) -> Result<T, ClientError> {
         if self.knowledge().endpoints.len() == 1 {
             return self.call(call).await;
@@ -165,8 +165,8 @@ impl Client {
         &self.shared.exchange
     }
 
-    /// The status of the cluster, and the endpoint that gave this answer. If the first node does not reach the leader, the client asks all others at the same
-    /// time, and takes the best answer.
+    /// Fetches the cluster status, and returns it with the endpoint that sent it.
+    /// If the answering node cannot reach the leader, this asks all other endpoints in parallel and picks the most complete answer.
     pub(crate) async fn best_status(&self) -> Result<(String, ClusterStatus), ClientError> {
         let call = status_call();
         let first = self.answer(&call).await?;
@@ -240,7 +240,7 @@ impl Client {
             };
             let kind = match result {
                 Ok(answer) => {
-                    // If other endpoints have not answered yet, their attempts may be applied later, although this endpoint refused the call.
+                    // Attempts that are still in flight to other endpoints may yet be applied, even if this answer is a refusal.
                     attempts.unknown |= !in_flight.is_empty() && !call.only_reads();
                     self.on_won(position, answer.leads, &in_flight);
                     return Ok(Some(answer));
@@ -290,7 +290,7 @@ impl Client {
         true
     }
 
-    /// Records that the endpoint at `position` answered first. The endpoints whose attempts are still in flight count as failed.
+    /// Records that the endpoint at `position` answered a call. Other endpoints that got the same call and have not answered yet count as failed.
     fn on_won(&self, position: usize, leads: Option<bool>, in_flight: &InFlight<'_>) {
         let now = self.shared.started.elapsed();
         let mut knowledge = self.knowledge();
@@ -347,7 +347,8 @@ fn read<T: DeserializeOwned>(call: &Call, answer: &RawAnswer) -> Result<T, Clien
     })
 }
 
-/// Turns a [`Problem`] into an error. If an earlier attempt may have been applied, a refusal becomes `ClientError::Unknown`.
+/// Returns `answer`, or an error if its body is a [`Problem`].
+/// A refusal becomes `ClientError::Unknown` if an earlier attempt of the call may have been applied.
 fn final_answer(call: &Call, answer: RawAnswer, attempts: &Attempts) -> Result<RawAnswer, ClientError> {
     if !answer.is_problem {
         return Ok(answer);
@@ -390,8 +391,8 @@ impl Attempts {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Records the last failure of an endpoint. A timeout does not replace an earlier error answer, which tells the caller
-    /// more: the last attempt of a call often has very little time.
+    /// Records the latest failure of an endpoint. Exception: a timeout does not replace an error answer from the node.
+    /// The error answer is more useful, because the last attempt often times out only because the call's deadline is near.
     fn note(&mut self, position: usize, failure: Failure) {
         let has_answered =
             self.failures.get(&position).is_some_and(|known| matches!(known.kind, FailureKind::Problem(..)));
@@ -400,7 +401,7 @@ impl Attempts {
         }
     }
 
-    /// The error of a call that no endpoint answered. It names the last failure of each endpoint, the answers of running nodes first.
+    /// Builds the error for a call whose attempts have all failed. It lists each endpoint's last failure; error answers from nodes come first.
     fn give_up(&mut self) -> ClientError {
         let (answers, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.failures)
             .into_values()

@@ -20,16 +20,17 @@ pub struct ClientConfig {
     pub token: Option<Token>,
     /// The time limit for a new connection.
     pub connect_timeout: Duration,
-    /// The time limit of one attempt. It is longer than the node's own limit for a proposal, so that the node can answer whether the proposal was
-    /// accepted.
+    /// The timeout of one attempt. It should exceed the node's proposal timeout, so that the client still receives the node's error answer, which
+    /// says whether the proposal was accepted.
     pub request_timeout: Duration,
-    /// The time limit of a call with all its attempts. The client tells the nodes how much time is left, so that a node can answer in time whether the
-    /// call was accepted. `None`: only `retry` limits the call.
+    /// The total timeout of a call, including all retries. `None`: only `retry` limits the call.
+    /// The client sends the remaining time to the node, so that the node can answer before the client gives up.
     pub call_timeout: Option<Duration>,
     /// If an endpoint has not answered after this time, and the call may be repeated, the client asks the next endpoint too and takes the first answer.
     /// So a node that hangs delays a call by this time and not by `request_timeout`.
     pub hedge_after: Duration,
-    /// How long an idle connection may be used again. The node keeps it longer, so that a request rarely meets a connection that the node is closing.
+    /// The client does not reuse a connection that was idle for this long.
+    /// Keep it below the node's idle timeout, so that no request is sent on a connection that the node is just closing.
     pub idle_timeout: Duration,
     /// The maximum number of idle connections for each endpoint.
     pub idle_connections_max: usize,

@@ -1,6 +1,6 @@
 //! The connections of a client. Each carries one request at a time, and is used again after its answer was read completely.
 //!
-//! The HTTP library has a pool too. It parses and hashes a URL for each request, which a client with a few fixed endpoints does not need.
+//! The connection pool of the HTTP library is not used, because it parses and hashes a URL for each request.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -69,7 +69,7 @@ impl Connections {
         mut request: Request<Full<Bytes>>,
     ) -> Result<(Response<Incoming>, Sender), FailureKind> {
         request.headers_mut().insert(HOST, self.host.clone());
-        // The node may have closed an idle connection. The request goes to the next connection only if no byte of it was written.
+        // Try the idle connections in turn, because the node may have closed some. Never resend a request that was partly written.
         while let Some(mut sender) = self.take_idle() {
             if sender.ready().await.is_ok() {
                 match sender.try_send_request(request).await {
@@ -93,7 +93,7 @@ impl Connections {
         }
     }
 
-    /// The connection that was used last. Closes connections that were idle for too long: the node may close them at any moment.
+    /// Takes the most recently used connection from the idle pool. First drops connections that were idle for `idle_timeout` or longer.
     fn take_idle(&self) -> Option<Sender> {
         let mut idle = self.idle();
         while idle.front().is_some_and(|(_, since)| since.elapsed() >= self.idle_timeout) {
@@ -104,12 +104,12 @@ impl Connections {
 
     async fn connect(&self) -> Result<Sender, Box<dyn Error + Send + Sync>> {
         let stream = self.connector.clone().oneshot(self.url.clone()).await?;
-        // Most requests are small: one buffer for head and body costs less than a list of buffers.
+        // Disable vectored writes: most requests are small, so copying head and body into one buffer is cheaper.
         let (mut sender, connection) = Builder::new().writev(false).handshake(stream).await?;
         // The task ends when the sender is dropped or the node closes the connection.
         let task = tokio::spawn(connection);
         if let Err(closed) = sender.ready().await {
-            // The connection task has the reason why the connection closed, for example a refused certificate.
+            // Prefer the error of the connection task: it says why the connection closed, for example a refused certificate.
             return Err(task.await?.err().unwrap_or(closed).into());
         }
         Ok(sender)
@@ -133,7 +133,7 @@ fn unreachable(error: &(dyn Error + 'static)) -> FailureKind {
     }
 }
 
-/// The connection failed. The request may have arrived, unless the node has refused the certificate of this client.
+/// Classifies an error on an established connection. The request may have arrived, unless the node refused the client's certificate.
 fn broken(error: &hyper::Error) -> FailureKind {
     match tls_failure(error) {
         Some(TlsFailure { reason, refused: true }) => FailureKind::Unreachable(reason),

@@ -20,8 +20,8 @@ pub struct Download {
 }
 
 impl Client {
-    /// `GET /v1/backup`: a backup with every write that was acknowledged before this call. Another node is asked if one
-    /// cannot send it. `patience` is the longest time without a byte; at first the node may have to write its whole state to its disk.
+    /// `GET /v1/backup`: starts to download a backup with every write that was acknowledged before this call. Tries the endpoints in turn.
+    /// `patience` is the idle timeout. It should be long: the node may have to write a snapshot before it sends the first byte.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -167,7 +167,7 @@ impl Endpoints {
         self.all[position].1.on_success();
     }
 
-    /// There was no connection to the endpoint, or it broke. The client no longer prefers it.
+    /// Records a connection failure or a timeout of the endpoint at `position`. That endpoint is no longer the first choice for calls.
     pub fn on_failure(&mut self, position: usize, now: Duration) {
         self.all[position].1.on_failure(now);
         if self.preferred == Some(position) {
@@ -185,7 +185,7 @@ impl Endpoints {
         self.preferred = Some(position);
     }
 
-    /// The endpoint answered that it cannot serve the call now, or that it does not lead. The client no longer prefers it.
+    /// Records that the node at `position` cannot serve calls now, or is not the leader. Its endpoint is no longer the first choice for calls.
     pub fn on_refusal(&mut self, position: usize) {
         if self.preferred == Some(position) {
             self.preferred = None;

@@ -1,4 +1,4 @@
-//! The errors of a call. There is one variant for each reaction of the caller, and each message says what failed, why, and what to do.
+//! The errors of a client call, grouped by how the caller should react. Each message says what failed, why, and what to do.
 
 use quorate_api::problem::{Fate, Problem};
 
@@ -71,7 +71,7 @@ impl ClientError {
     pub fn hint(&self) -> Option<String> {
         match self {
             ClientError::NotAccepted { failures, .. } => failures.first().and_then(Failure::hint),
-            // The hint of the last failure could mislead: the last attempt may have been refused although an earlier attempt was applied.
+            // Do not use the last failure's hint: it describes only the last attempt, and an earlier attempt may have been applied.
             ClientError::Unknown { .. } => {
                 Some("it may have been applied: look at the state before you repeat it".to_owned())
             }
@@ -138,7 +138,7 @@ impl Failure {
         }
     }
 
-    /// Adds a failure to a list. If an endpoint in the list failed in the same way, it becomes one `Failure` with both addresses.
+    /// Adds this failure to `failures`. If the list has an entry with an equal `kind`, only the endpoint's address is appended to that entry.
     pub(crate) fn add_to(self, failures: &mut Vec<Failure>) {
         match failures.iter_mut().find(|known| known.kind == self.kind) {
             Some(known) => known.endpoint = format!("{}, {}", known.endpoint, self.endpoint),

@@ -1,5 +1,5 @@
-//! One HTTP exchange with one endpoint: the request, the limits, and the kinds of failures. `client.rs` decides about retries and the choice
-//! of the endpoint.
+//! Sends one HTTP request to one endpoint, enforces time and size limits, and classifies failures.
+//! Retries and the choice of the endpoint are in `client.rs`.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(crate) struct Call {
     pub(crate) content_type: &'static str,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) body: Bytes,
-    /// For a request with an idempotency key: how long before this call it was first sent (see [`QUORATE_AGE_MS`]).
+    /// The age of the request at the start of this call (see [`QUORATE_AGE_MS`]). Set only for requests with an idempotency key.
     pub(crate) age: Option<Duration>,
     /// Whether the call may be applied twice without a second effect: it only reads, is idempotent, or has a request id.
     pub(crate) repeatable: bool,
@@ -40,7 +40,7 @@ impl Call {
         self.method == Method::GET
     }
 
-    /// The fate of the call if its answer is missing or invalid.
+    /// The `Fate` to report if the answer is missing or invalid: `Unknown` for a write, `NotAccepted` for a read.
     pub(crate) fn fate_in_doubt(&self) -> Fate {
         if self.only_reads() { Fate::NotAccepted } else { Fate::Unknown }
     }
@@ -204,8 +204,8 @@ pub(crate) fn is_transient(problem: &Problem) -> bool {
 fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKind> {
     let mut uri = call.path.clone();
     if let Some(left) = times.left.filter(|_| call.takes_timeout) {
-        // The node's timeout is 10% shorter than the client's, and at least 50 ms shorter. So its answer, which says whether
-        // the call was accepted, arrives before the client gives up.
+        // Give the node a shorter timeout than the client's (by 10%, at least by 50 ms).
+        // Then the client still receives the node's timeout error, which says whether the call was accepted.
         let separator = if call.path.contains('?') { '&' } else { '?' };
         uri.push_str(&format!(
             "{separator}timeout={}ms",

@@ -8,7 +8,7 @@ use crate::endpoint::Endpoint;
 use crate::error::FailureKind;
 use crate::exchange::RawAnswer;
 
-/// The end of an attempt: the position of the endpoint in the list, the endpoint, and the result.
+/// A finished attempt of a call: the endpoint's index in the endpoint list, the endpoint, and the result.
 type Ended = (usize, Endpoint, Result<RawAnswer, FailureKind>);
 
 type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;

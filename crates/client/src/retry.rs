@@ -87,7 +87,7 @@ pub fn random_id() -> u128 {
     (u128::from(entropy()) << 64) | u128::from(entropy())
 }
 
-/// Random bits from the standard library, which seeds its hashers with them.
+/// Returns 64 random bits, taken from a randomly seeded hasher of the standard library.
 fn entropy() -> u64 {
     RandomState::new().build_hasher().finish()
 }

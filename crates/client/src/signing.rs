@@ -18,7 +18,7 @@ pub struct SigningKey {
 struct KeyFile {
     /// The name of the principal that owns the key.
     name: String,
-    /// The cluster that knows the public key.
+    /// The id of the cluster in which the public key is registered.
     cluster: String,
     /// The seed of the Ed25519 key, in hex.
     secret: String,
@@ -92,8 +92,8 @@ impl SigningKey {
         self.file.cluster = cluster;
     }
 
-    /// Signs a proposal. `key`: the idempotency key. `until_ms`: the cluster does not apply the proposal after this time, in milliseconds since 1970.
-    /// The same arguments give the same signature, so a repeated proposal gets the first answer.
+    /// Signs a proposal. `key` is the idempotency key. `until_ms` is the expiry time of the proposal, in milliseconds since 1970.
+    /// Signing is deterministic: if you sign again with the same arguments, the cluster treats the proposal as a retry.
     pub fn sign(
         &self,
         machine: &str,

@@ -102,7 +102,7 @@ impl Watch {
                     let (endpoint, status) = (endpoint.to_owned(), problem.meaning().status);
                     return Err(ClientError::Refused { endpoint, status, problem: Box::new(problem) });
                 }
-                // A newer node may send an event that this client cannot parse. The position must not move past it.
+                // A node of a newer release may send an event that this client cannot parse. Report an error; never skip the event.
                 Some(Err(error)) if self.ready.is_empty() => {
                     self.open = None;
                     let (endpoint, detail) = (endpoint.to_owned(), format!("invalid event: {error}"));
@@ -143,7 +143,7 @@ impl Watch {
         }
         self.failed_rounds += 1;
         if self.position.is_none() {
-            // Do not retry without a feed position to resume from: the events until the next attempt would be lost unnoticed.
+            // Fail instead of retrying. The watch has no feed position yet, so a retry would silently miss the events that occur meanwhile.
             let attempts = u32::try_from(failures.len()).unwrap_or(u32::MAX);
             return Err(ClientError::NotAccepted { attempts, failures });
         }

@@ -65,8 +65,9 @@ impl Raft {
         }
     }
 
-    /// A peer knows this node with another data folder, or has removed it. If the log holds nothing but the bootstrap entry, the data of this node
-    /// was deleted. Several such nodes could elect a leader among them, and begin an empty cluster beside the one that has the data.
+    /// Handles a peer that knows this node with another data folder, or has removed this node. If the log holds only the bootstrap entry, this node's
+    /// data was deleted, so the node marks itself as behind and does not vote. Otherwise several empty nodes could elect a leader and start a second,
+    /// empty cluster.
     pub(crate) fn on_disowned(&mut self) {
         if self.log.last == EntryId::new(0, 1) {
             self.on_older_copy();
@@ -95,11 +96,11 @@ impl Raft {
         self.hard_state.behind && !self.hard_state_is_new && is_written
     }
 
-    /// Checks that the log contains `held`, the last entry that this node has acknowledged to the leader in this term. Returns false if the
-    /// entry is missing. A node that is behind counts in quorums again only after it has persisted the entry `loss.through`.
+    /// Checks that the log contains `held`, the last entry that this node has acknowledged to the leader in this term. Returns false if the entry is
+    /// missing. Also clears this node's `behind` flag once the node has caught up, that is, persisted the entry `loss.through`.
     ///
-    /// The node marks itself as behind only if `seal` is the keyed hash that the node gave to this leader. A new leader has no seal until
-    /// the node has answered a heartbeat.
+    /// If `held` is missing, the node marks itself as behind, but only if `seal` is the keyed hash that the node gave to this leader. A new leader
+    /// has no seal until the node has answered a heartbeat.
     pub(crate) fn check_held(&mut self, held: EntryId, seal: u64, loss: Option<Loss>) -> bool {
         if !self.agrees_at(held) && !planted::is(Bug::LossNotNoticed) {
             if seal == self.seal(self.hard_state.term) {
@@ -113,7 +114,7 @@ impl Raft {
         let has_caught_up = loss.through.index <= self.log.persisted() && self.agrees_at(loss.through);
         if has_caught_up || planted::is(Bug::TrustedBeforeCaughtUp) {
             self.loss = 0;
-            // The node may have forgotten its vote in this term. A vote for the leader of the term is always safe.
+            // The node may have voted in this term and lost that vote with its data. To prevent a second vote, record a vote for the current leader.
             let vote = self.hard_state.vote.or(self.leader());
             self.hard_state = HardState { vote, behind: false, ..self.hard_state };
             self.hard_state_is_new = true;

@@ -34,8 +34,8 @@ impl Raft {
         self.log.memberships.last().is_none_or(|(index, _)| *index <= self.commit)
     }
 
-    /// Whether this node was removed from the cluster and knows that the removal is committed. False for a node that joins: it knows no
-    /// membership yet, or only memberships that are older than its id.
+    /// Whether this node was removed from the cluster and knows that the removal is committed. False for a joining node whose log does not yet
+    /// contain the entry that added it.
     pub fn was_removed(&self) -> bool {
         let node = self.config.node;
         let is_member = |newest: &Membership| newest.is_voter(node) || newest.learners.contains(&node);
@@ -148,7 +148,7 @@ impl Raft {
         }
         let membership = self.membership();
         if membership.is_joint() {
-            // A leadership transfer comes first. The next leader leaves the joint membership.
+            // During a leadership transfer, do not end the joint membership: the next leader will end it.
             if leader.transfer.is_none() {
                 self.append_membership(membership.left());
             }
@@ -169,7 +169,7 @@ impl Raft {
         }
     }
 
-    /// A learner that has caught up, if no transfer is under way and the voters after its promotion would have a quorum.
+    /// The next learner to promote. It must have caught up, and a quorum of the resulting voters must be alive. `None` during a leadership transfer.
     fn next_promotion(&self, membership: &Membership) -> Option<NodeId> {
         let (leader, timeout) = (self.role.lead(), self.config.election_timeout_ticks);
         if leader.transfer.is_some() {

@@ -57,17 +57,17 @@ impl Raft {
         }
     }
 
-    /// Whether this node accepts messages of `from`. If the id is higher than all ids in this node's log, `from` may be a new member that
-    /// this node has not heard of, or a stranger. Its messages are accepted only while this node hears no leader: `from` may be the only
-    /// node that can lead.
+    /// Whether this node accepts messages from the node `from`. Known ids and the current leader are always accepted. An id above all known ids may
+    /// belong to a new member, or to a node outside the cluster. It is accepted only while this node hears no leader, because a new member may be the
+    /// only node that can win an election.
     pub fn listens_to(&self, from: NodeId) -> bool {
         let Some((_, membership)) = self.newest_membership() else { return true };
         let is_known = membership.is_voter(from) || from.get() <= membership.id_last();
         is_known || !self.hears_leader() || self.leader() == Some(from)
     }
 
-    /// The highest term that a peer may claim. It depends on the time alone, so all nodes agree on it. A node that was away follows the
-    /// others even if a hostile member has raised the term as far as possible, and higher terms become available for further elections.
+    /// The highest term that this node accepts in a message, so that a hostile member cannot use up all terms. The limit depends only on the wall
+    /// clock, so all nodes agree on it, even after downtime. It grows with time, so new elections always become possible again.
     pub(crate) fn term_max(&self) -> Term {
         let by_time = (self.wall_ms / 1_000).saturating_mul(TERMS_PER_SECOND_MAX);
         Term(by_time.clamp(TERM_MAX_WITHOUT_CLOCK, TERM_MAX_EVER))
@@ -178,10 +178,10 @@ fn refute_entries(term: Term, prev: EntryId, entries: &[Entry]) -> Option<&'stat
     (before.term > term).then_some("the term of an entry exceeds the sender's")
 }
 
-/// The limit for terms grows by this much for each second since 1970. So elections stay possible after a hostile member has raised the term
-/// to the limit.
+/// The highest term that a node accepts grows by this much for each second since 1970. So elections stay possible after a hostile member has raised
+/// the term to the limit.
 const TERMS_PER_SECOND_MAX: u64 = 1 << 29;
 /// The highest accepted term if the wall clock does not show a usable time.
 const TERM_MAX_WITHOUT_CLOCK: u64 = 1 << 40;
-/// The highest accepted term if the wall clock is centuries ahead. The codec refuses higher numbers.
+/// The cap on the highest accepted term, which grows with the wall clock. It keeps terms within the codec's range even if the clock is far ahead.
 const TERM_MAX_EVER: u64 = 1 << 61;

@@ -76,7 +76,7 @@ impl Entry {
     pub fn encode(&self, out: &mut BytesMut) {
         let payload_len = u32::try_from(self.payload.encoded_len());
         let payload_len = payload_len.expect("commands are limited to less than 2^32 bytes");
-        // One copy of the whole header is much faster than one for each field.
+        // Build the header in an array first: one append to `out` is much faster than one append for each field.
         let mut header = [0; ENTRY_HEADER_BYTES];
         header[0] = match &self.payload {
             Payload::Noop => 0,

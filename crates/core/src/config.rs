@@ -14,15 +14,16 @@ pub struct Config {
     pub addresses: BTreeMap<NodeId, String>,
     /// Seed of the generator that spreads election timeouts. With [`SEED_WITHOUT_CHANCE`] all timeouts have the same length.
     pub seed: u64,
-    /// An election starts after this many ticks without a leader, plus a random delay of up to the same length (thesis 3.4).
+    /// The election timeout in ticks. A node that hears no leader waits this long, plus a random delay of up to one more timeout, before it campaigns
+    /// (thesis 3.4).
     pub election_timeout_ticks: u64,
     /// The leader sends a heartbeat at least this often.
     pub heartbeat_ticks: u64,
-    /// Upper bound of the entries in one append message, in bytes; one entry is always sent.
+    /// The maximum total size of the entries in one append message, in bytes. A single larger entry is still sent.
     pub append_bytes_max: usize,
     /// How many append messages to one peer may be unanswered.
     pub inflight_appends_max: usize,
-    /// How many bytes of entries to one peer may be unanswered.
+    /// The maximum bytes of entries that the leader may have sent to one peer without an acknowledgement.
     pub inflight_bytes_max: usize,
     /// How many bytes of entries the leader may hold uncommitted before it refuses proposals as `Overloaded`.
     pub uncommitted_bytes_max: usize,
@@ -64,8 +65,8 @@ pub struct LeaseConfig {
 }
 
 impl LeaseConfig {
-    /// For how long by its own clock a leader may rely on a promise of `promise_us`, if the other clock runs faster by no more than the
-    /// bound: `promise / (1 + drift)`, minus a millisecond for the rounding of both clocks.
+    /// The length of the lease, by the leader's clock, if a peer promises not to vote for `promise_us`. The peer's clock may run faster, so the
+    /// result is `promise_us / (1 + maximum drift)`, minus a millisecond for the rounding of both clocks.
     pub fn lease_us(&self, promise_us: u64) -> u64 {
         let by_own_clock = u128::from(promise_us) * 100 / u128::from(100 + self.clock_drift_max_percent);
         u64::try_from(by_own_clock).unwrap_or(u64::MAX).saturating_sub(MARGIN_US)
@@ -160,8 +161,8 @@ impl Config {
     }
 }
 
-/// With this seed the generator always gives 0. The state explorer of the simulator needs it, because the state of a random generator
-/// would distinguish states that behave in the same way. In a real cluster the nodes would campaign at the same time again and again.
+/// A seed that turns randomness off: the generator always returns 0. The simulator's state explorer uses it, so that equal Raft states do not differ
+/// in their generators. Do not use it in a real cluster: the nodes would campaign at the same time again and again.
 pub const SEED_WITHOUT_CHANCE: u64 = u64::MAX;
 
 /// The highest priority, which is also the default.

@@ -59,13 +59,12 @@ impl Damage {
         Some((self.holes.first()?.id, self.holes.last()?.id))
     }
 
-    /// The last index before the first damaged entry. Entries after it do not count and are not applied.
+    /// The last index before the first damaged entry. Entries after this index do not count as persisted and are not applied.
     pub(crate) fn on_disk_through(&self) -> Index {
         self.through(|_| true)
     }
 
-    /// The last index before the first entry whose bytes are missing. Entries after it must not be acknowledged, not even after the pending
-    /// writes are durable.
+    /// The highest index that log damage allows this node to acknowledge: the index before the first entry whose bytes are still missing.
     pub(crate) fn at_hand_through(&self) -> Index {
         self.through(|cure| *cure == Cure::Missing)
     }

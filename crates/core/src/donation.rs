@@ -19,13 +19,12 @@ use crate::role::RoleState;
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
-    /// Sends a candidate whose log ends with `last` the missing entries, instead of a refusal. Entries that are no longer in memory are read back
-    /// first. Returns false if this is not possible: this node does not hold `last`, or it is reading for another node.
+    /// Sends a candidate the entries after `last`, the end of its log, instead of refusing the vote. Entries that are not in memory are read from
+    /// disk first. Returns false if nothing can be sent, for example if this log lacks `last`, or a disk read for another peer is under way.
     pub(crate) fn donate(&mut self, to: NodeId, last: EntryId) -> bool {
         let holds = self.log.id_at(last.index) == Some(last) || planted::is(Bug::DonationByLength);
         let (from, through) = (last.index.next(), self.log.last.index);
-        // Only the entries to be sent must be intact. In a cluster of two, a node that has lost its snapshot may hold the only copy of the
-        // last entry.
+        // A damaged node may donate too, if the donated entries are intact. In a cluster of two, it may hold the only copy of the last entry.
         if !self.config.donation || !holds || self.log.damage.has_hole_between(last.index, through.next()) {
             return false;
         }
@@ -72,7 +71,7 @@ impl Raft {
     fn ask_again(&mut self) {
         let last = self.log.last;
         if matches!(self.role, RoleState::Follower(_)) {
-            // An earlier refusal has ended the candidacy.
+            // This node lost the election before the donated entries arrived, so it requests no more votes.
         } else if !self.may_campaign() {
             // The new entries contain a membership in which this node is not a voter.
             self.become_follower(None, "it is no voter any more");

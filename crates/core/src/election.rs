@@ -58,10 +58,11 @@ impl Raft {
         matches!(&self.role, RoleState::Candidate(role) if !role.votes.contains_key(&self.config.node))
     }
 
-    /// Whether this node may stand for election. Its log must be undamaged, because a leader must be able to send all entries to others.
-    /// And it must be a voter of the newest membership in its log, or of the membership before it while the newest is not known to be
-    /// committed (thesis 4.2.2): a leader that was removed may be the only node with that entry, and then no other node can win against its
-    /// log.
+    /// Whether this node may stand for election. Its log must be undamaged, because a leader must be able to send all entries. It must also be a
+    /// voter of the newest membership in its log.
+    ///
+    /// While the newest membership is not known to be committed, a voter of the previous one may stand too (thesis 4.2.2). A removed leader may be
+    /// the only node that holds the entry of its removal, and then perhaps no other node can win.
     pub(crate) fn may_campaign(&self) -> bool {
         let is_whole = self.log.damage.is_none() || planted::is(Bug::DamagedNodeCampaigns);
         if !is_whole || !self.may_stand() {
@@ -97,10 +98,10 @@ impl Raft {
         assert!(self.election_due_ticks < 2 * timeout + delay, "the random share is below one timeout");
     }
 
-    /// Whether this node hears a leader. Then it refuses votes, and candidates do not raise its term (thesis 4.2.3, 9.6). A leader counts
-    /// as hearing itself; check-quorum limits how long it may be wrong.
+    /// Whether this node has heard from a leader within the election timeout. If so, it refuses votes and does not adopt a candidate's term (thesis
+    /// 4.2.3, 9.6). Always true at a leader, until it steps down, for example by check-quorum.
     pub(crate) fn hears_leader(&self) -> bool {
-        // While a follower knows its leader, only messages of that leader restart the election timer.
+        // At a follower with a known leader, the election timer measures the time since the leader's last message: nothing else restarts it.
         let is_heard = self.election_elapsed_ticks < self.config.election_timeout_ticks;
         matches!(self.role, RoleState::Leader(_)) || self.leader().is_some() && is_heard
     }
@@ -178,8 +179,8 @@ impl Raft {
         }
     }
 
-    /// A pre-vote request never changes the state of the voter. A refusal carries the voter's own term, and the pre-candidate adopts it if
-    /// it is higher. Otherwise a node with a lower term would be refused for ever.
+    /// Answers a pre-vote request without changing this node's term or vote. A refusal carries this node's term, so that a pre-candidate with a lower
+    /// term can adopt it. Otherwise that pre-candidate would be refused for ever.
     pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId) {
         let hears_leader = self.hears_leader() && !planted::is(Bug::PreVoteWhileLeaderLives);
         let would_hear = term > self.hard_state.term && !hears_leader;
@@ -212,7 +213,7 @@ impl Raft {
         let stands = matches!(self.role, RoleState::Candidate(_));
         let membership = self.membership();
         let (RoleState::PreCandidate(role) | RoleState::Candidate(role)) = &mut self.role else { return };
-        // A granted vote overrides a refusal of the same voter: the refusal may date from before a donation extended this node's log.
+        // A granted vote overrides a refusal of the same voter: this candidate may have received its missing entries since the refusal.
         *role.votes.entry(from).or_insert(granted) |= granted;
         match quorum::poll_result(&membership, |node| role.votes.get(&node).copied()) {
             PollResult::Won if stands => self.become_leader(),
@@ -255,8 +256,8 @@ impl Raft {
         if granted { self.promise(to, answer) } else { self.send(to, answer) }
     }
 
-    /// Becomes the leader of the term. It assumes nothing about any disk, its own included: writes of earlier terms count when they are
-    /// acknowledged. The no-op commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4).
+    /// Becomes the leader and appends a no-op, which commits the entries of earlier terms (thesis 3.6.2) and allows reads (6.4). No copy of an entry
+    /// counts for a commit until it is reported as durable, not even the leader's own copy.
     fn become_leader(&mut self) {
         let RoleState::Candidate(role) = &mut self.role else {
             unreachable!("only a candidate becomes leader")

@@ -42,7 +42,7 @@ pub struct Membership {
     pub voters: BTreeSet<NodeId>,
     /// The old voters while a change is under way, else empty.
     pub voters_outgoing: BTreeSet<NodeId>,
-    /// Nodes that receive the log but never count. Invariant: disjoint from both voter sets.
+    /// Nodes that receive the log but never count in quorums. Invariant: disjoint from both voter sets.
     pub learners: BTreeSet<NodeId>,
     /// Learners that become voters automatically once they have caught up, each with the voter that it replaces, if any.
     pub promotions: BTreeMap<NodeId, Option<NodeId>>,
@@ -65,8 +65,8 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// The binary form of the hard state is two numbers: the term, and the vote (0: none). The highest bit of the vote, which no node id
-    /// uses, says whether the node is behind.
+    /// Encodes the hard state as two numbers: the term, and the vote (0: none). The highest bit of the vote, which no node id uses, stores the
+    /// `behind` flag.
     pub fn numbers(self) -> [u64; 2] {
         [self.term.0, self.vote.map_or(0, NodeId::get) | if self.behind { BEHIND } else { 0 }]
     }
@@ -99,7 +99,7 @@ impl Membership {
         Membership { voters: voters.into_iter().collect(), ..Membership::default() }
     }
 
-    /// Whether the node counts in quorums, in either set while a change is under way.
+    /// Whether `node` is a voter. In a joint membership, this includes both the old and the new voters.
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.voters_outgoing.contains(&node)
     }

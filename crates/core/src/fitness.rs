@@ -38,7 +38,7 @@ impl Raft {
             priority: self.config.priority,
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
             rests: self.fitness.rest.lasts(),
-            // A node that is damaged or behind also reports `full`: new entries at that node do not count for a commit until it has recovered.
+            // `full` means that the node cannot help to commit new entries. This is also true of a node that has lost data, until it recovers.
             full: self.takes_nothing() || !self.log.damage.is_none() || self.is_behind(),
             may_vote: !self.holds_votes_after_start() && self.may_stand(),
         }

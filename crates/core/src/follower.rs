@@ -10,11 +10,11 @@ use crate::role::RoleState;
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
-    /// This node has heard the leader of its term. A candidate becomes a follower with any message of the leader, even if the logs do
-    /// not agree yet.
+    /// Records a message from the leader of the current term, and resets the election timer. A candidate becomes a follower, even if its log does not
+    /// agree with the leader's yet.
     ///
     /// # Panics
-    /// If another node is known to lead this term: `claims.rs` has refused its messages.
+    /// If another node is known to lead this term. `claims.rs` drops the messages of a second leader before they get here.
     pub(crate) fn hear_leader(&mut self, leader: NodeId) {
         assert!(self.leader().is_none_or(|known| known == leader), "a term has one leader");
         let ignores =
@@ -30,7 +30,7 @@ impl Raft {
     /// (Log Matching), and the new entries are appended. Only an entry that contradicts the request is truncated, with all entries after
     /// it. A late request contains only known entries and changes nothing.
     ///
-    /// A node whose window or disk is full does not answer a request whose entries it cannot take. Any answer would make the leader send
+    /// If this node cannot take the entries because its memory window or its disk is full, it does not answer. Any answer would make the leader send
     /// the same entries again at once, without end. Instead the leader asks again with its next heartbeat.
     pub(crate) fn on_append_request(
         &mut self,
@@ -66,7 +66,7 @@ impl Raft {
         for entry in entries {
             let id = entry.id;
             if id.index <= self.log.last.index {
-                // Entries up to the base are compacted, so they were committed.
+                // Compacted entries cannot be compared. They were committed, so they count as equal to the leader's.
                 let is_equal = self.log.term_at(id.index) == Some(id.term)
                     && !planted::is(Bug::CommittedEntriesTruncated);
                 if id.index <= self.log.base.index || is_equal {
@@ -102,11 +102,11 @@ impl Raft {
         self.log.is_full() || self.is_paused()
     }
 
-    /// Handles a heartbeat of the leader. Its commit index is at most the last entry that this node acknowledged in this term, so the logs
-    /// agree up to there, unless this node has lost that entry.
+    /// Handles a heartbeat of the leader. `commit` is at most the last index that this node acknowledged in this term. So this node can safely commit
+    /// up to `commit`, unless it has lost that acknowledged entry.
     ///
-    /// The response does not wait for a write, unless this node is behind. The lease promise in it needs no write: after a crash the node
-    /// refuses to vote for the length of a promise.
+    /// The response does not wait for a write, unless this node is behind. The lease promise in the response need not be persisted: after a crash the
+    /// node refuses to vote for the length of a promise.
     pub(crate) fn on_heartbeat(
         &mut self,
         from: NodeId,

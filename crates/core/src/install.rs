@@ -11,9 +11,9 @@ use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
-    /// The leader offers a snapshot, because it has compacted entries that this node seems to need. If this node holds everything that the
-    /// snapshot covers, it acknowledges that. Otherwise the caller gets the offer and fetches the snapshot, unless another one is already
-    /// on its way. A node that has lost a newer state ignores the offer, because the snapshot is too old for it.
+    /// Handles the leader's offer of a snapshot that ends with `last`. If this node already holds all covered entries, it acknowledges them. If it
+    /// needs the snapshot, it passes the offer to the caller, which fetches the snapshot. A node that has lost its own snapshot ignores an offer that
+    /// is too old to replace it.
     pub(crate) fn on_snapshot_offer(&mut self, from: NodeId, last: EntryId) {
         self.hear_leader(from);
         let here = self.log.term_at(last.index);
@@ -29,12 +29,11 @@ impl Raft {
         }
     }
 
-    /// A snapshot has arrived completely and is durable beside the log. It is refused unless it is newer than what this node has: the
-    /// commit index never falls (thesis 5.2).
+    /// Installs or refuses a snapshot that has arrived from a peer and is on disk. The snapshot is refused if it is invalid or this node does not
+    /// need it. The commit index never falls (thesis 5.2).
     ///
-    /// The snapshot came outside of the protocol, perhaps from a node with a much higher term. This node must not acknowledge its entries
-    /// in a term in which they were not committed yet: the leader of that term could take the answer for one about other entries with the
-    /// same indices. So this node adopts the term in which the snapshot was taken.
+    /// This node first adopts the term in which the snapshot was taken, if that term is newer. Otherwise it could acknowledge the snapshot to an
+    /// outdated leader, which would count the acknowledgement for its own, different entries at the same indices.
     pub(crate) fn on_snapshot_received(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
         assert!(meta.term >= last.term, "a snapshot is taken in the term of its last entry or later");
@@ -99,7 +98,7 @@ impl Raft {
         self.snapshot
     }
 
-    /// The entry before the first one in the log.
+    /// The last compacted entry, after which the log begins; `EntryId::ZERO` if nothing is compacted.
     pub fn base(&self) -> EntryId {
         self.log.base
     }

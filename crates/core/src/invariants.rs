@@ -68,7 +68,7 @@ fn check_log(log: &Log, commit: Index) {
         assert!(entry.id.index == expected, "entries in the window are consecutive");
         assert!(log.term_at(entry.id.index) == Some(entry.id.term), "runs of terms cover each entry");
         assert!(entry.timestamp_ms >= timestamp_ms, "timestamps never fall along the log");
-        // After a snapshot is installed in the middle of the log, only the membership at its end and later ones are noted.
+        // Skip entries before the first one in `log.memberships`: installing a snapshot removes older memberships from that list.
         if let Payload::Membership(membership) = &entry.payload
             && log.memberships.first().is_none_or(|(first, _)| entry.id.index >= *first)
         {
@@ -101,7 +101,7 @@ fn check_log(log: &Log, commit: Index) {
 fn check_memberships(log: &Log) {
     let memberships = &log.memberships;
     assert!(memberships.iter().all(|(_, membership)| membership.is_sound()), "memberships are sound");
-    // A damaged entry may be the membership between two others.
+    // Skip two memberships with a damaged entry between them: the damaged entry may be the membership that connects them.
     let follow = |pair: &&[(Index, Arc<Membership>)]| !log.damage.has_hole_between(pair[0].0, pair[1].0);
     for pair in memberships.windows(2).filter(follow) {
         let (before, after) = (&pair[0].1, &pair[1].1);

@@ -65,8 +65,8 @@ impl Raft {
         }
     }
 
-    /// Answers the reads of this turn if there is a lease, and otherwise begins a heartbeat round for them. Both wait until the no-op of
-    /// this term is committed: only then does the leader know the newest commit index (thesis 6.4).
+    /// Answers the reads of this turn if there is a lease, and otherwise begins a heartbeat round for them. In both cases the reads wait until the
+    /// no-op of this term is committed: only then does the leader know the newest commit index (thesis 6.4).
     pub(crate) fn begin_read_round(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let knows_commit = self.commit >= leader.term_first || planted::is(Bug::ReadBeforeOwnCommit);
@@ -121,7 +121,8 @@ impl Raft {
         quorum::reached(membership, value)
     }
 
-    /// The ticks since the leader last heard from a quorum. The leader itself counts as heard `own_ticks` ago; `u64::MAX` excludes it.
+    /// The ticks since the leader last heard from a quorum. `own_ticks` is the value for the leader itself: 0 includes the leader in the quorum, and
+    /// `u64::MAX` excludes it.
     pub(crate) fn quorum_silent_ticks(&self, own_ticks: u64) -> u64 {
         let heard = |peer: &Progress| u64::MAX - peer.silent_ticks;
         u64::MAX - self.quorum_reached(&self.membership(), u64::MAX - own_ticks, heard)
@@ -134,7 +135,7 @@ impl Raft {
         let leader = self.role.lead_mut();
         for peer in leader.peers.values_mut() {
             peer.silent_ticks = peer.silent_ticks.saturating_add(elapsed);
-            // Forget the clock of a silent peer. If that clock was wrong, it could form a quorum with a clock that goes wrong much later.
+            // Forget the clock reading of a silent peer. Otherwise wrong readings could accumulate over time until they form a quorum.
             peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout && !planted::is(Bug::DeadClockCounted));
         }
         // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its
@@ -164,8 +165,8 @@ impl Raft {
         }
     }
 
-    /// Begins a new heartbeat round. The commit index in it is at most the last entry that the peer has acknowledged in this term: the
-    /// entries after it may come from a deposed leader (hashicorp/raft #695).
+    /// Sends a heartbeat of a new round to each peer. The commit index in it is capped at the last entry that the peer has acknowledged in this term,
+    /// because the peer's later entries may come from a deposed leader (hashicorp/raft #695).
     fn broadcast_heartbeat(&mut self) {
         let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
         let (led_ms, leader) = (self.led_ms(), self.role.lead_mut());
@@ -175,8 +176,8 @@ impl Raft {
         let hands_over = leader.transfer.is_some_and(|transfer| transfer.has_begun);
         let asks_promise = self.config.lease.is_some() && !hands_over;
         for (to, peer) in &leader.peers {
-            // The peer compares the id of its last acknowledged entry with its log, because it may have lost the entry and hold one of a
-            // deposed leader in its place. The log does not know the id of a compacted entry. Then the heartbeat commits nothing.
+            // Send the id of the peer's last acknowledged entry, so that the peer can check that it still holds that entry. If the entry is compacted
+            // here, its id is unknown: then the heartbeat carries a zero id and commit index 0.
             let held = self.log.id_at(peer.matched).unwrap_or(EntryId::ZERO);
             let capped =
                 if planted::is(Bug::HeartbeatCommitNotCapped) { commit } else { commit.min(held.index) };
@@ -213,8 +214,8 @@ impl Raft {
     /// leader's log together skip a whole run of conflicting entries at a time (thesis 3.5).
     pub(crate) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: EntryId) {
         let found = self.log.last_at_or_below(hint);
-        // The hint is older than everything in this log, even its base. So the peer needs compacted entries. A probe at the base would only
-        // send entries in vain.
+        // If the peer's conflict hint lies before the start of this log, the peer needs compacted entries. Then go back into the compacted range at
+        // once, so that the peer is offered the snapshot without another probe.
         let is_compacted = found.index > hint.index || found.term > hint.term;
         let agreed = if is_compacted { hint.index.min(found.index.prev()) } else { found.index };
         if let Some(progress) = self.heard_peer(from) {
@@ -231,8 +232,8 @@ impl Raft {
         let round = if planted::is(Bug::OldRoundConfirmsNew) { newest_round } else { round };
         let Some(progress) = self.heard_peer(from) else { return };
         if progress.on_round_answered(round) {
-            // A message that was sent before the answered heartbeat is unanswered: it was lost, or the peer's disk is slow. A probe without
-            // entries is cheap: a peer that holds the entries answers once they are durable, and a peer that lacks them refuses at once.
+            // The peer answered a heartbeat, but not an earlier append: the append was lost, or the peer's disk is slow. Find out with an empty
+            // append. The peer rejects it if entries are missing, and otherwise acknowledges it once they are durable.
             progress.sent_round = newest_round;
             let before = progress.next.prev();
             let prev = self.log.id_at(before).expect("entries that were sent to a peer are in the log");
@@ -243,8 +244,8 @@ impl Raft {
         self.urge_successor();
     }
 
-    /// Messages to a peer were dropped before they left. The leader no longer knows what the peer holds after its last acknowledgement. The
-    /// next probe waits until the peer answers a heartbeat. If the peer cannot be reached, a probe would be dropped at once, without end.
+    /// Handles a report that messages to `peer` were dropped unsent: replication restarts after the peer's match index. The first probe waits until
+    /// the peer answers a heartbeat. Otherwise, with an unreachable peer, each dropped probe would trigger another one.
     pub(crate) fn on_dropped(&mut self, peer: NodeId) {
         if let Some(progress) = self.role.peer_mut(peer) {
             progress.next = progress.matched.next();
@@ -270,7 +271,7 @@ impl Raft {
         }
     }
 
-    /// Sends each peer the entries that it lacks, until its window is full: one message for each peer and turn where possible.
+    /// Sends each peer the entries that it lacks, up to the limit for unacknowledged appends. Entries are batched into as few messages as possible.
     pub(crate) fn send_appends(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let (last, bytes_max, round) = (self.log.last.index, self.config.append_bytes_max, leader.round);
@@ -329,8 +330,8 @@ impl Raft {
         self.out.fetches.push(Fetch { peer, purpose, from, through, bytes_max });
     }
 
-    /// Entries for a peer have been read back from the log. Since the request the peer may have advanced, and this node may have lost and
-    /// won an election. So the entries are used only if they are still the next ones for this peer, and if their terms match the log.
+    /// Sends `peer` the entries that were read from disk for it, if they are still the next ones for the peer and still match the log. During the
+    /// disk read, the peer may have advanced, or this node may have lost and regained the leadership.
     pub(crate) fn on_fetched(&mut self, peer: NodeId, entries: Vec<Entry>) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.disk_silent_ticks = 0;
@@ -348,6 +349,6 @@ impl Raft {
     }
 }
 
-/// The leader steps down if its own disk has not answered for this many election timeouts. More than one, because the disks of the other
-/// nodes may be as slow.
+/// The leader steps down if its own disk has not answered for this many election timeouts. The limit is generous, because a new leader's disk may be
+/// just as slow.
 const DISK_SILENT_TIMEOUTS_MAX: u64 = 4;

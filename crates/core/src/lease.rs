@@ -75,8 +75,8 @@ impl Raft {
         let promised = self.promised.leader;
         let is_void = match ground {
             Ground::Silence | Ground::Operator => false,
-            // A leadership transfer cancels the promises made up to `round`. It also cancels promises to leaders of earlier terms: a newer
-            // leader has been elected since.
+            // The previous leader asked for this election, which cancels the lease promises given to it up to heartbeat `round`. Promises to even
+            // older leaders are void too, because those leaders have been replaced.
             Ground::Leader { round } => {
                 let round = if planted::is(Bug::OldWordFreesVoters) { u64::MAX } else { round };
                 (promised.term, promised.round) <= (Term(term.0.saturating_sub(1)), round)
@@ -117,8 +117,8 @@ impl Raft {
         progress.promised_until_us = progress.promised_until_us.max(sent_us.saturating_add(us));
     }
 
-    /// The end of the lease by this node's clock, in microseconds; `None` without a valid lease. The leader counts as one of the quorum
-    /// that has promised, because a node that votes for another stops leading.
+    /// The end of the lease by this node's clock, in microseconds; `None` without a valid lease. The lease lasts while a quorum has promised not to
+    /// vote. The leader always counts in that quorum, because it cannot vote for another node without stepping down.
     pub(crate) fn lease_until_us(&self) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let now_us = self.lease_clock_us().filter(|_| self.config.lease.is_some())?;
@@ -130,8 +130,8 @@ impl Raft {
         Some(until_us).filter(|until_us| *until_us > now_us)
     }
 
-    /// The leader asks a peer to take over, and so releases the voters from their promises. Earlier promises no longer count, even if the
-    /// transfer fails: the message may arrive late. A voter that has heard a newer round ignores the message, so newer rounds count.
+    /// Discards the lease promises of all peers, because the leader is about to send `TimeoutNow`, which releases the voters from them. They stay
+    /// void even if the transfer fails, because `TimeoutNow` may arrive late. Promises for later heartbeat rounds are valid again.
     pub(crate) fn void_promises(&mut self) {
         let leader = self.role.lead_mut();
         if keeps_lease() {
@@ -149,7 +149,7 @@ impl Raft {
     }
 }
 
-/// Whether a lease continues during a leadership transfer: a planted bug.
+/// Whether the planted bug is on that keeps the lease during a leadership transfer.
 fn keeps_lease() -> bool {
     planted::is(Bug::TransferKeepsLease)
 }

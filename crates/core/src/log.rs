@@ -57,8 +57,8 @@ impl Hash for Writes {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WriteUnderWay {
     pub(crate) number: WriteNumber,
-    /// Once the write is durable, the disk equals the log up to this index. A truncation lowers this in all writes under way: their later
-    /// entries have been replaced, and the replacements are in later writes.
+    /// Once the write is durable, the log is persisted up to this index. Truncating the log lowers this index in all pending writes, because they
+    /// contain the removed entries and not their replacements.
     pub(crate) through: Index,
     /// Whether the write contains entries or a snapshot, and not only term and vote.
     pub(crate) carries_log: bool,
@@ -125,8 +125,8 @@ impl Log {
         self.last.index.min(self.damage.at_hand_through())
     }
 
-    /// Takes the bytes of a damaged entry. By log matching the same term and index identify the same entry, committed or not, so any peer
-    /// may send it. Returns whether the entry was missing.
+    /// Repairs a damaged entry with `entry`, a peer's copy. Any peer may supply the copy, because entries with equal term and index are identical
+    /// (Log Matching). Returns whether the entry was missing.
     pub(crate) fn cure(&mut self, entry: &Entry) -> bool {
         if !self.damage.cure(entry) {
             return false;
@@ -155,10 +155,10 @@ impl Log {
         self.window_bytes - self.committed_bytes
     }
 
-    /// Whether the window takes no more entries, because the disk or the state machine is too far behind.
+    /// Whether the in-memory window takes no more entries, because the disk or the state machine lags too far.
     ///
-    /// Only committed entries count, because they leave the window in time. Uncommitted entries may need further entries before they can be
-    /// committed: if those were refused, the node would be stuck. The leader limits uncommitted entries by `uncommitted_bytes_max`.
+    /// Only committed entries count, because they are certain to be evicted later. Counting uncommitted entries could cause a deadlock: committing
+    /// them may need one more entry, such as a new leader's no-op. The leader limits them by `uncommitted_bytes_max`.
     pub(crate) fn is_full(&self) -> bool {
         self.committed_bytes >= self.window_bytes_max.saturating_mul(2)
     }
@@ -174,7 +174,7 @@ impl Log {
         assert!(self.committed_bytes <= self.window_bytes, "committed bytes are part of the window");
     }
 
-    /// The term of the entry at `index`; also known for the base. `None` outside of the log.
+    /// The term of the entry at `index`. `None` unless the entry is in the log or is the last compacted entry.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index < self.base.index || index > self.last.index {
             return None;
@@ -183,7 +183,7 @@ impl Log {
         Some(if runs == 0 { self.base.term } else { self.term_starts[runs - 1].term })
     }
 
-    /// The id of the entry at `index`; also known for the base. `None` outside of the log.
+    /// The id of the entry at `index`. `None` unless the entry is in the log or is the last compacted entry.
     pub(crate) fn id_at(&self, index: Index) -> Option<EntryId> {
         self.term_at(index).map(|term| EntryId { term, index })
     }
@@ -293,9 +293,9 @@ impl Log {
         assert!(self.window_first() > base.index, "compacted entries are not in memory");
     }
 
-    /// Continues after a received snapshot. If the log holds the last entry of the snapshot, the entries after it stay, because this node
-    /// has acknowledged them. Otherwise all entries are removed. Nothing after `durable` counts as on disk until the write with the
-    /// snapshot is durable.
+    /// Moves the start of the log to after a received snapshot. If the log holds the last entry of the snapshot, the entries after it stay, because
+    /// this node has acknowledged them. Otherwise all entries are removed. The persisted index is capped at `durable` until the write that installs
+    /// the snapshot completes.
     pub(crate) fn install(&mut self, meta: &SnapshotMeta, durable: Index) {
         let last = meta.last;
         let keeps = self.term_at(last.index) == Some(last.term);
@@ -334,8 +334,8 @@ impl Log {
         self.writes.0.len()
     }
 
-    /// Assigns unwritten entries to write `number` and returns them: all of them, or about `bytes_max` bytes and at least one. `installs`
-    /// says whether the write contains a snapshot.
+    /// Assigns unwritten entries to write `number` and returns them. They are limited to about `bytes_max` bytes, but the first entry is always
+    /// included. `installs` says whether the write contains a snapshot.
     pub(crate) fn begin_write(
         &mut self,
         number: WriteNumber,
@@ -390,10 +390,10 @@ impl Log {
         news
     }
 
-    /// Drops the oldest entries, but only persisted and applied ones: entries that wait for the disk or the state machine stay in memory.
+    /// Drops the oldest entries from memory, but only persisted and applied ones.
     ///
-    /// Entries that a peer still needs, those after `replicated`, may fill the whole window. Of the others only a few stay, for the case
-    /// that this node becomes the leader. Memory that is freed early is still in the processor's cache when the next entries use it.
+    /// Entries after `replicated` are still needed by a peer, and may fill the whole window. Entries up to `replicated` are dropped early, so that
+    /// new entries reuse their memory while it is in the CPU cache. A few stay, in case this node becomes the leader and must send them.
     pub(crate) fn evict(&mut self, applied: Index, replicated: Index) {
         let bound = applied.min(self.persisted);
         while self.window_bytes > self.window_bytes_max && self.window_first() <= bound {
@@ -401,7 +401,7 @@ impl Log {
         }
         let bound = if planted::is(Bug::ReplicatedEvictedUnsynced) { replicated } else { bound };
         let bound = if planted::is(Bug::NeededEntriesEvicted) { bound } else { bound.min(replicated) };
-        // The entry at `bound` stays: `claims.rs` compares the time of the next entry with it.
+        // Keep the entry at `bound` in memory: `claims.rs` needs its timestamp to validate the entry that follows it.
         while self.window_bytes > self.window_bytes_max / REPLICATED_DIVISOR && self.window_first() < bound {
             self.forget_first();
         }
@@ -456,5 +456,5 @@ impl Entry {
 
 /// Entries that no peer needs may fill 1/32 of the window: 2 MiB by default.
 const REPLICATED_DIVISOR: usize = 32;
-/// The memory of an entry besides its payload: the struct itself and its share of a buffer.
+/// The bytes of memory counted for each entry in addition to its payload, for the `Entry` struct and buffer overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 64;

@@ -33,14 +33,14 @@ impl Raft {
         if planted::is(Bug::LeaderTrustsItsClock) {
             return own_ms.max(before);
         }
-        // If the wall clocks are behind the last timestamp, timestamps advance at half speed until the clocks catch up. Otherwise timers
-        // would stop for an hour after the clocks were briefly an hour ahead. The two uptimes are halved separately: halving a small
-        // difference would round to 0.
+        // Timestamps advance at least at half the speed of the uptime. Otherwise, after the wall clocks were briefly an hour ahead, timestamps and
+        // timers would stop for an hour. Each uptime is halved before the subtraction, because half of a small difference would round to 0.
         let slow = before.saturating_add(self.uptime_ms() / 2 - self.log.last_uptime_ms / 2);
         if reached == 0 {
             return slow;
         }
-        // After a pause the clock readings of the peers are old. If they held the timestamp back, a timer that the entry sets would fire early.
+        // The peers' clock readings may be old, for example after the process was suspended. So the timestamp may exceed them by their age. Otherwise
+        // the timestamp would lie in the past, and a timer that the entry sets would fire early.
         let age_ms = self.led_ms() - leader.clocks.read_after_ms;
         let ahead_ms = if planted::is(Bug::OldClocksHoldTimeBack) { bound } else { bound.max(age_ms) };
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
@@ -73,7 +73,7 @@ impl Raft {
             seal: self.seal(self.hard_state.term),
         };
         if self.is_behind() {
-            // On this response the leader discards this node's acknowledgements. So send it only after the `behind` flag is durable.
+            // This response reports a data loss to the leader. Persist the `behind` flag first, or this node could forget the loss in a crash.
             self.promise(to, answer);
         } else {
             self.send(to, answer);
@@ -109,8 +109,8 @@ impl Raft {
             peer.clock = None;
             return;
         }
-        // Only a quick response can measure clock skew. A response to the last periodic heartbeat, or to a later one, was created after
-        // `asked_ms`. For other responses, or after a jump of this node's clock, the age is unknown.
+        // Measure clock skew only from a recent response. Its age is at most the time since the last periodic heartbeat (`asked_ms`). The age is
+        // unknown if the response is for an earlier round, or if this node's clock has jumped back.
         let (asked, asked_ms) = leader.clocks.asked;
         let age_ms = (asked > 0 && round >= asked).then(|| own_ms.checked_sub(asked_ms)).flatten();
         let is_fresh = age_ms.is_some_and(|age_ms| age_ms <= bound / 2);
@@ -137,7 +137,7 @@ impl Raft {
         }
     }
 
-    /// Reports when the difference between a clock and those of a quorum exceeds the bound, and when it no longer does.
+    /// Compares the wall clock of `node` with the quorum's time. Reports a `Fact::Clock` when the skew becomes too large, and when it recovers.
     fn judge_clock(&mut self, node: NodeId, wall_ms: u64) {
         let bound = self.config.clock_skew_max_ms;
         let clocks = &mut self.role.lead_mut().clocks;

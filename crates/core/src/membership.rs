@@ -50,7 +50,7 @@ pub enum ClusterRefusal {
     UnderWay,
     /// The new node id would be above [`NODE_ID_MAX`], or more than `ID_STEP_MAX` above the highest id used so far.
     IdInvalid,
-    /// The id has been used, or is lower than a used one.
+    /// The new node id is not higher than all ids used so far.
     IdUsed {
         /// The refused node id.
         node: NodeId,
@@ -320,8 +320,8 @@ impl Membership {
         self
     }
 
-    /// Whether this membership is a valid successor of `before`: voters change through a joint membership only (thesis 4.3), and the
-    /// highest used id never falls.
+    /// Whether this membership is a valid successor of `before`: voters change only through a joint membership (thesis 4.3), and the highest used
+    /// node id never falls.
     pub(crate) fn follows(&self, before: &Membership) -> bool {
         let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
         let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;

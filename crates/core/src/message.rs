@@ -28,8 +28,8 @@ pub struct Standing {
     pub rests: bool,
     /// The peer can acknowledge no more entries for now: its disk or its in-memory window is full, or it has lost data.
     pub full: bool,
-    /// The peer may vote now, for itself or for another node. False for a while after each start with leases, because the node may have promised
-    /// its vote before it stopped.
+    /// Whether the peer may vote now, for itself or for another node. If leases are on, this is false for a while after each start, because the peer
+    /// may have forgotten a promise not to vote.
     pub may_vote: bool,
 }
 
@@ -108,20 +108,21 @@ pub enum Message {
     /// Peer to leader: all entries up to `matched` are on the peer's disk and equal to the leader's log. Sent only once these entries are
     /// durable.
     AppendResponse {
-        /// The last entry that the answered request covered.
+        /// The index up to which the peer's log is durable and known to equal the leader's.
         matched: Index,
     },
     /// Peer to leader: `prev` of the request is not in the peer's log (thesis 3.5, conflict hints as in its footnote).
     AppendRejected {
         /// The index of `prev` in the refused request, so that the leader recognises a stale refusal.
         prev: Index,
-        /// Where the logs may still agree: the last entry of the peer with index ≤ `prev` and term ≤ that of `prev`.
+        /// The last entry at which the two logs may still agree: the peer's last entry whose index and term are both at most those of `prev` in the
+        /// rejected request.
         hint: EntryId,
     },
     /// Leader to peer, on a timer and when reads wait: "I still lead" (thesis 3.4, 6.4).
     Heartbeat {
-        /// The commit index, but at most the last entry that this peer has acknowledged: the entries after it may come from a deposed
-        /// leader.
+        /// The leader's commit index, capped at the last entry that the receiver has acknowledged. The receiver's later entries may come from a
+        /// deposed leader, and must not be committed.
         commit: Index,
         /// The number of this heartbeat round within the term. The answer repeats it, so that a late answer does not confirm a later read.
         round: u64,
@@ -131,8 +132,8 @@ pub enum Message {
         /// The last entry that the peer has acknowledged in this term, or [`EntryId::ZERO`]. If the peer does not hold this entry, it has
         /// lost it.
         held: EntryId,
-        /// The keyed hash from the peer's heartbeat response in this term, or 0 before the first response. It proves to the peer that the
-        /// peer has answered this leader, even if the peer has lost its data since.
+        /// The keyed hash that the peer sent in its heartbeat responses of this term; 0 before the first response. With this hash, even a peer that
+        /// has lost data can verify that it once answered this leader.
         seal: u64,
         /// Set if the peer has reported lost entries: names the entry that the peer must hold before it counts in quorums again.
         loss: Option<Loss>,
@@ -167,20 +168,20 @@ pub enum Message {
     RepairResponse {
         /// Those of the wanted entries that are intact at the sender, as many as fit into a message.
         entries: Vec<Entry>,
-        /// The last entry of the sender's snapshot, if the snapshot covers the wanted entries and the sender cannot send the entries
-        /// themselves; else [`EntryId::ZERO`].
+        /// Offers the sender's snapshot in place of requested entries that the sender cannot send. The value is the last entry that the snapshot
+        /// covers, or [`EntryId::ZERO`] if no snapshot is offered.
         snapshot: EntryId,
     },
     /// Leader to its successor: "stand for election now" (thesis 3.10). The successor holds all entries of the leader.
     TimeoutNow {
-        /// The newest heartbeat round when this was sent. It releases voters from the promises that they gave up to this round. A node that
-        /// has heard a newer round knows that the leader has continued since.
+        /// The leader's newest heartbeat round when it sent `TimeoutNow`. Voters are released from the lease promises of this and earlier rounds.
+        /// Promises for later rounds stay valid.
         round: u64,
     },
 }
 
 impl Message {
-    /// Whether the receiver relies on data that the sender must write to its disk first: its vote, entries, or the fact that it is behind.
+    /// Whether this message must wait for a disk write, because it confirms the sender's vote, entries or `behind` flag.
     pub(crate) fn needs_write(&self) -> bool {
         match self {
             Message::VoteRequest { .. }
@@ -211,7 +212,7 @@ pub enum Ground {
     Operator,
     /// The leader of the previous term requested the election, to transfer its leadership (thesis 3.10).
     Leader {
-        /// The old leader's heartbeat round at the transfer. Voters are released from the lease promises that they gave up to this round.
+        /// The old leader's heartbeat round at the transfer. Voters are released from the lease promises of this and earlier rounds.
         round: u64,
     },
 }

@@ -145,8 +145,8 @@ impl Raft {
         });
     }
 
-    /// The last entry that this node compares with a candidate's log when it votes. Entries that a full disk has refused are left out: the
-    /// node never acknowledged them, and the only possible candidate may lack them.
+    /// The last entry that this node compares with a candidate's log when it votes. Entries that a full disk has refused are left out: this is safe
+    /// because the node never acknowledged them. Counting them could block the only node that can campaign.
     pub(crate) fn binding_last(&self) -> EntryId {
         if self.pause.is_none() || self.install.is_some() {
             return self.log.last;

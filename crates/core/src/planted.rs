@@ -14,7 +14,7 @@ pub enum Bug {
     VoteErasedOnStepDown,
     /// An entry of an older term is committed because a quorum holds it.
     OldTermCommittedByCount,
-    /// The leader counts its own entries before they are on its disk.
+    /// The leader counts its own copy of an entry for the commit before that copy is on disk.
     OwnEntriesCountedUnsynced,
     /// Reads do not wait for the first commit of the leader's term.
     ReadBeforeOwnCommit,
@@ -26,15 +26,15 @@ pub enum Bug {
     ReadsIgnoreOldVoters,
     /// An answer to an old heartbeat round confirms the newest one.
     OldRoundConfirmsNew,
-    /// Entries are replaced although they are equal, even committed ones.
+    /// A follower truncates and rewrites entries that already equal the leader's, even committed ones.
     CommittedEntriesTruncated,
-    /// All entries after those of an append are truncated, even if the append is late.
+    /// A follower truncates its log after the last entry of each append request, even if the request is outdated.
     StaleAppendShortensLog,
-    /// A follower commits entries after those that the append covered.
+    /// A follower commits beyond the last entry of an append request, where its log may differ from the leader's.
     CommitBeyondCovered,
     /// A heartbeat carries the leader's commit index unchanged, even if the peer lacks entries.
     HeartbeatCommitNotCapped,
-    /// The completion of an old write marks entries as durable that have since replaced the entries of that write.
+    /// Entries are replaced while their write is pending. When that write completes, the unwritten replacements count as durable.
     OvertakenWriteAcknowledges,
     /// A new leader assumes that peers still hold the entries that they held in an earlier term.
     MatchOfEarlierTermKept,
@@ -92,7 +92,7 @@ pub enum Bug {
     TermWraps,
     /// The log's sync does nothing and reports success.
     SyncSkipped,
-    /// After a failed fsync the next one is trusted.
+    /// The log continues after a failed fsync and trusts the next fsync, although data may have been lost.
     FailedSyncRetried,
     /// The name of a new segment is not made durable.
     SegmentNameNotSynced,
@@ -114,10 +114,10 @@ pub enum Bug {
     OldSnapshotInstalled,
     /// A node compares the end of an offered snapshot with its log by index alone.
     OfferJudgedByIndex,
-    /// Installing a snapshot does not change the members in the state.
+    /// The applier keeps its old membership when it restores a snapshot.
     MembersOfSnapshotIgnored,
-    /// Compaction removes all segments before the one with the first remaining entry, even if that entry was written a second time by a
-    /// repair.
+    /// Compaction removes all segments before the one with the first remaining entry, even if a repair has moved that entry to a later segment. The
+    /// entries that follow it may then be lost.
     SegmentsCutByPlace,
     /// The versions of a machine are ordered as texts, so 9 comes after 10.
     VersionsOrderedAsText,
@@ -129,15 +129,15 @@ pub enum Bug {
     LimitIgnored,
     /// The `take` operation of a declared machine picks a newer instance instead of the instance that has waited longest.
     NewestTaken,
-    /// A transaction that fails keeps the steps before the failure.
+    /// A failed transaction does not roll back its earlier steps.
     TransactionHalfDone,
-    /// A migration starts the timeouts of instances again.
+    /// Migrating an instance of a declared machine to another version restarts its running timeout.
     MigrationRestartsTimeouts,
     /// The change feed has no event for a transition after a timeout.
     FeedForgetsTimeouts,
     /// The change feed keeps the events of a transaction that has failed.
     FeedKeepsFailedSteps,
-    /// A snapshot contains the state without the tables of sessions and keys.
+    /// A snapshot omits the client sessions and idempotency keys.
     SnapshotWithoutSessions,
     /// A snapshot of a feature level that the binary does not support is fetched and installed.
     NewerSnapshotInstalled,
@@ -159,17 +159,17 @@ pub enum Bug {
     OlderCopyCounted,
     /// A node that is behind votes again before it has caught up.
     TrustedBeforeCaughtUp,
-    /// The oldest idempotency key becomes the newest when the tables are restored.
+    /// The oldest idempotency key becomes the newest when a snapshot is restored.
     KeysRestoredInOtherOrder,
     /// A repeated request of a session is applied again.
     RepeatedRequestApplied,
-    /// A failure is kept as the answer to a request that was applied.
+    /// The session table stores an error instead of the real reply to an applied request, so a retry gets the error.
     FailureKeptAsAnswer,
-    /// A request is applied although the answer to an earlier copy of it may have been evicted.
+    /// A retried request is applied although its idempotency key may have been evicted, so it may be applied twice.
     ForgottenKeyApplied,
     /// A command sees the node's own clock instead of the entry's time.
     LocalClockInApply,
-    /// The behaviour of apply depends on the feature level that the binary supports.
+    /// Commands are applied at the highest feature level of the local binary, instead of the feature level of the cluster.
     LevelOfTheBinary,
     /// A leader uses its own wall clock for timestamps, without regard to the clocks of the others.
     LeaderTrustsItsClock,
@@ -181,7 +181,7 @@ pub enum Bug {
     OlderCopyPromises,
     /// A leader relies on a promise for its full length, without regard to clock drift.
     LeaseIgnoresDrift,
-    /// A lease is counted from the answer to a round and not from the moment at which the round was sent.
+    /// The leader measures its lease from the arrival of a heartbeat response, instead of the send time of the heartbeat.
     LeaseFromReceipt,
     /// A peer that gives no promise counts as if it had promised.
     LeaseWithoutPromise,
@@ -195,15 +195,15 @@ pub enum Bug {
     RestartedFollowerVotes,
     /// A leader takes proposals without a limit for uncommitted entries.
     UncommittedBytesUnbounded,
-    /// A leader sends entries to a peer without a limit for unacknowledged ones.
+    /// A leader ignores the limit on the bytes of unacknowledged entries for a peer.
     InflightBytesUnbounded,
-    /// A node takes proposals without a limit for those that wait for an answer.
+    /// A node ignores the limit on the bytes of pending proposals.
     PendingBytesUnbounded,
     /// A leader drops entries from memory as soon as all peers hold them, before it has persisted and applied them.
     ReplicatedEvictedUnsynced,
     /// A leader drops entries that a peer still needs from memory, although the window is not full.
     NeededEntriesEvicted,
-    /// Each wake entry wakes the state machine, even if the timer is not due.
+    /// A log entry that is meant to fire the state machine's timer calls `wake` even if the timer is not due.
     WokenWithoutTimer,
     /// A leader appends forwarded commands without checking them.
     ForwardedCommandsUnchecked,

@@ -43,7 +43,7 @@ pub(crate) struct Progress {
     pub(crate) clock: Option<Shown>,
     /// The feature level that the peer's binary supports; 0 if the peer has not reported it.
     pub(crate) features: Level,
-    /// How the peer catches up, if it is a learner that waits to be promoted.
+    /// The peer's current catch-up round, if the peer is a learner that waits for promotion.
     pub(crate) catching_up: Option<CatchUp>,
     /// The ticks since the peer was removed from the members. The leader still sends it the entry that removed it.
     pub(crate) departing_ticks: Option<u64>,
@@ -64,7 +64,7 @@ pub(crate) struct CatchUp {
 pub(crate) struct Shown {
     /// The heartbeat round whose response carried the clock reading. Readings from older rounds are ignored.
     pub(crate) round: u64,
-    /// The peer's wall clock in milliseconds since 1970. It serves as a lower bound, so it is not corrected for network delay.
+    /// The wall clock that the peer reported, in milliseconds since 1970. Network delay is not added: a lower bound of the peer's time is enough.
     pub(crate) wall_ms: u64,
     /// How many milliseconds the peer's clock was ahead of the leader's, if the answer came quickly enough to tell.
     pub(crate) skew_ms: Option<i64>,
@@ -75,9 +75,9 @@ pub(crate) struct Shown {
 pub(crate) enum Sending {
     /// The leader does not know where the logs agree. It sends one message at a time (a probe).
     Probe {
-        /// A probe is unanswered. The next one is sent after an answer, or after the answer to a newer heartbeat round.
+        /// Whether a probe is unanswered. If so, the next probe waits until the peer answers that probe or a later heartbeat.
         asked: bool,
-        /// The next probe carries no entries. The last message may have been lost, and entries would be lost again.
+        /// Whether the next probe carries no entries. Set after a message may have been lost, to avoid resending entries over a bad link.
         bare: bool,
     },
     /// The logs agree up to `next`. The leader streams messages until the window is full.
@@ -87,10 +87,9 @@ pub(crate) enum Sending {
         /// The total bytes of the entries in unanswered messages.
         inflight_bytes: usize,
     },
-    /// The next entry is compacted, so the peer is offered the snapshot and fetches it. Invariant: `next` is at or before the base of the
-    /// log.
+    /// The peer needs a compacted entry, so the leader offers it the snapshot. Invariant: `next` is at or before the base of the log.
     Snapshot {
-        /// The offer is unanswered. It is repeated after the answer to a newer heartbeat round.
+        /// Whether a snapshot offer is unanswered. The leader repeats the offer when the peer answers a later heartbeat.
         offered: bool,
     },
 }
@@ -110,11 +109,11 @@ impl Progress {
         if self.loss.is_some() && !planted::is(Bug::OlderCopyCounted) { Index(0) } else { self.matched }
     }
 
-    /// Records the number of the data loss that a peer reports; 0 if it has lost nothing or has caught up. `last` is the end of the
-    /// leader's log. Returns whether the report is new. Reports from before the peer's newest answered heartbeat round are ignored.
+    /// Records a peer's report of a data loss. `number` identifies the loss; 0 means that the peer has lost nothing or has caught up. `last` is the
+    /// end of the leader's log. Returns whether the report is new. Reports in outdated heartbeat responses are ignored.
     ///
-    /// After a new loss the leader no longer knows what the peer holds. It may still believe a late acknowledgement from before the loss.
-    /// Then the next heartbeat names the acknowledged entry, and the peer reports another loss.
+    /// A new loss resets the match index. A delayed acknowledgement from before the loss may wrongly raise it again. This corrects itself: the next
+    /// heartbeat names the acknowledged entry, and the peer, which lacks it, reports a new loss.
     pub(crate) fn on_loss_told(&mut self, round: u64, number: u64, last: EntryId) -> bool {
         if round < self.confirmed_round || number == self.loss.map_or(0, |loss| loss.number) {
             return false;
@@ -164,7 +163,8 @@ impl Progress {
         news
     }
 
-    /// The peer does not hold the entry at `prev`. The logs may agree at `agreed`, but not after it.
+    /// Lowers the next index after the peer has rejected an append because it lacks the entry at `prev`. `agreed` is the last index at which the logs
+    /// may agree.
     ///
     /// Stale refusals are dropped: the probe has been answered since, or a later acknowledgement contradicts the refusal.
     pub(crate) fn on_rejected(&mut self, prev: Index, agreed: Index) {
@@ -195,8 +195,8 @@ impl Progress {
         matches!(self.sending, Sending::Snapshot { .. })
     }
 
-    /// The peer answered heartbeat round `round`. Returns whether the leader should send a probe: a message from before that round is still
-    /// unanswered, so it may be lost.
+    /// Records that the peer answered heartbeat `round`. Returns whether the leader should send a probe, because an append that was sent before that
+    /// heartbeat is still unanswered and may be lost.
     pub(crate) fn on_round_answered(&mut self, round: u64) -> bool {
         self.confirmed_round = self.confirmed_round.max(round);
         let overdue = round > self.sent_round;
@@ -229,7 +229,7 @@ impl Progress {
         }
     }
 
-    /// A message with entries up to `last` (or without any) was sent while `round` was under way.
+    /// Records that an append request was sent to the peer during heartbeat `round`. Its entries, if any, end at `last` and have `bytes` bytes.
     pub(crate) fn on_sent(&mut self, last: Index, bytes: usize, round: u64) {
         self.sent_round = round;
         match &mut self.sending {

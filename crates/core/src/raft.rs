@@ -35,7 +35,7 @@ pub struct Raft {
     pub(crate) snapshot: EntryId,
     /// The received snapshot that the next write installs.
     pub(crate) install: Option<SnapshotMeta>,
-    /// The received snapshot that a write installs, until that write is durable. A full disk may refuse the write.
+    /// A received snapshot and the pending write that installs it. Kept until the write is durable, for a retry if the disk is full.
     pub(crate) installing: Option<(WriteNumber, SnapshotMeta)>,
     /// Set while the disk is full.
     pub(crate) pause: Option<Pause>,
@@ -91,8 +91,8 @@ impl Raft {
         if let Err(error) = config.validate() {
             panic!("the configuration is valid: {error}");
         }
-        // Adopt the term of the snapshot if it is newer: the node may have crashed before it persisted that term. In an older term the node
-        // could acknowledge entries of the snapshot to a leader that has other entries at those indices.
+        // Adopt the term of the snapshot if it is newer: the node may have crashed before it persisted that term. Otherwise the node could
+        // acknowledge the snapshot to an outdated leader, whose log has different entries at the same indices.
         let mut hard_state = stored.hard_state;
         let snapshot_term = stored.snapshot.as_ref().map_or(Term(0), |snapshot| snapshot.term);
         if snapshot_term > hard_state.term {
@@ -251,8 +251,8 @@ impl Raft {
         }
     }
 
-    /// All writes up to `number` are durable. So a candidate's own vote and the leader's own copies of entries may count, and more entries
-    /// may be applied.
+    /// Handles the report that all writes up to `number` are durable. A candidate may now count its own vote, and a leader may count its own copies
+    /// of entries for the commit.
     fn on_persisted(&mut self, number: WriteNumber) {
         assert!(number <= self.write_number, "only a write that was handed out becomes durable");
         if !self.log.on_persisted(number) {
@@ -294,11 +294,12 @@ impl Raft {
         self.log.evict(self.applied, replicated.unwrap_or(self.applied));
     }
 
-    /// The rules of terms (thesis 3.3): a node adopts a newer term, and answers a message of an older term with the newer one.
+    /// Validates a received message, applies the term rules (thesis 3.3), and dispatches the message. A node adopts a newer term, and answers a
+    /// request of an older term with its own term.
     ///
-    /// There are two exceptions. A pre-vote request and its grant name a term in which no node stands for election yet. And a voter that
-    /// hears a leader ignores vote requests (thesis 4.2.3, 6.2), so that a node that returns after a network failure does not depose a
-    /// working leader. Only an election that an operator or the leader asked for is not ignored.
+    /// A newer term is not adopted from a pre-vote request or a granted pre-vote, because that term has not begun. And a voter that hears a leader
+    /// refuses a vote request and keeps its term (thesis 4.2.3, 6.2), unless an operator or the leader asked for the election. So a node that returns
+    /// after a network failure does not depose a working leader.
     fn on_envelope(&mut self, envelope: Envelope) {
         let Envelope { from, to, term, message } = envelope;
         if to != self.config.node || from == to {
@@ -343,7 +344,7 @@ impl Raft {
         match message {
             Message::PreVoteRequest { last } => self.on_pre_vote_request(from, term, last),
             Message::PreVoteResponse { granted } => {
-                // A grant counts only for the term in which this node would campaign now. An older grant is void.
+                // A granted pre-vote counts only if it is for this node's next term. Otherwise it answers an earlier campaign.
                 let is_valid = !granted || term == self.hard_state.term.next();
                 if is_valid && matches!(self.role, RoleState::PreCandidate(_)) {
                     self.on_vote(from, granted);
@@ -381,8 +382,8 @@ impl Raft {
         }
     }
 
-    /// Handles a message of an older term. If it expects an answer, the answer tells the sender the newer term. Otherwise a node with a
-    /// higher term and its leader would ignore each other for ever (etcd #8243).
+    /// Handles a message of an older term. A request is answered, so that the sender learns the newer term. Otherwise a leader with a lower term and
+    /// this node would ignore each other for ever (etcd #8243).
     fn on_older_term(&mut self, from: NodeId, message: &Message) {
         let hint = EntryId::ZERO;
         match message {
@@ -393,8 +394,8 @@ impl Raft {
             Message::SnapshotOffer { .. } => {
                 self.send(from, Message::AppendRejected { prev: Index(0), hint });
             }
-            // Answer with round 0. Round numbers restart in each term, and the sender may lead the current term too. It would mistake the
-            // old number for a round of the current term.
+            // Answer this old heartbeat with round 0, which confirms nothing. Its sender may have been re-elected in the current term, and would
+            // mistake the old round number for a new one, because round numbers restart in each term.
             Message::Heartbeat { .. } => self.answer_heartbeat(from, 0, 0),
             Message::AppendResponse { matched } if planted::is(Bug::OldAcknowledgementCounted) => {
                 self.on_append_response(from, *matched);
@@ -447,7 +448,7 @@ impl Raft {
     /// Sends a message once everything that this node holds now is durable.
     pub(crate) fn promise(&mut self, to: NodeId, message: Message) {
         let (from, term) = (self.config.node, self.hard_state.term);
-        // Within a term the later acknowledgement to the same leader includes the earlier one, so one is enough for each turn.
+        // Merge consecutive acknowledgements to the same leader: the one with the higher index implies the other.
         if let Message::AppendResponse { matched } = message
             && let Some(last) = self.promises.last_mut().filter(|last| last.to == to)
             && let Message::AppendResponse { matched: before } = &mut last.message

@@ -51,7 +51,7 @@ impl Reads {
         self.rounds.push_back(ReadRound { round, index, tickets: std::mem::take(&mut self.held) });
     }
 
-    /// Takes the reads of all rounds up to `confirmed`: they can be answered.
+    /// Removes the reads that wait for heartbeat rounds up to `confirmed`, and returns the ticket and the read index of each.
     pub(crate) fn confirm(&mut self, confirmed: u64) -> Vec<(u64, Index)> {
         let count = self.rounds.partition_point(|read| read.round <= confirmed);
         let rounds = self.rounds.drain(..count);

@@ -21,9 +21,9 @@ pub enum Input {
         /// The wall clock in milliseconds, for the timestamps of entries that the core creates itself.
         wall_ms: u64,
     },
-    /// The monotonic clock in microseconds, with any origin. It never falls, and keeps running while the process or the machine sleeps. The
-    /// caller reads it after all other inputs of the turn have arrived, and passes it first. Leases and the uptime of entries depend on it.
-    /// A node with leases does not vote until it has received this input.
+    /// The monotonic clock in microseconds, with any origin. It never falls, and keeps running while the process or the machine sleeps. In each turn,
+    /// the caller first collects the other inputs, then reads the clock, and passes this input before the others. Leases and the uptime of entries
+    /// depend on it. A node with leases does not vote until it has received this input.
     Clock {
         /// The reading of the monotonic clock, in microseconds.
         monotonic_us: u64,
@@ -36,18 +36,18 @@ pub enum Input {
         ticket: u64,
         /// The bytes for the state machine.
         command: Bytes,
-        /// The wall clock in milliseconds.
+        /// The wall clock at the time of the proposal, in milliseconds since 1970. The timestamp of the entry is based on it.
         timestamp_ms: u64,
     },
-    /// Ask for an index that a linearizable read must have applied, if this node leads (thesis 6.4).
+    /// Requests a read index: the index that must be applied before a linearizable read is answered (thesis 6.4). Only a leader accepts it.
     ReadIndex {
         /// Identifies the read. It is returned in [`Ready::reads`], `Ready::leased` or [`Ready::refused`].
         ticket: u64,
     },
     /// All writes up to this number are durable.
     Persisted(WriteNumber),
-    /// The disk had no space for this write. Neither this write nor the later ones that are under way are carried out, and the log is as it
-    /// was before. The caller drops all writes until the first one with [`Write::after_refusal`].
+    /// The disk had no space for write `from`. That write and all later pending writes are not carried out, so they do not change the log. The caller
+    /// must drop all writes until it gets a write with [`Write::after_refusal`] set.
     NoRoom {
         /// The first write that is not carried out.
         from: WriteNumber,
@@ -76,8 +76,8 @@ pub enum Input {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
-    /// A snapshot from a peer has arrived completely and is durable beside the log. The same turn answers with [`Write::install`] or
-    /// [`Ready::refused_snapshot`].
+    /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the same turn, the core answers with
+    /// [`Write::install`] or [`Ready::refused_snapshot`].
     SnapshotReceived(SnapshotMeta),
     /// The log has removed all entries up to this one. A snapshot holds their state.
     Compacted {
@@ -89,14 +89,15 @@ pub enum Input {
         /// The peer whose messages were dropped.
         peer: NodeId,
     },
-    /// A peer has accepted the connection of this node since its start, so it knows of no newer start of this node.
+    /// A peer has accepted a connection from this node. So that peer has seen no sign that this node runs on an older copy of its data folder.
     Accepted {
         /// The peer that accepted the connection.
         by: NodeId,
     },
-    /// A peer has refused the connection of this node, because it knows a newer start of it: the data folder is an older copy.
+    /// A peer has refused this node's connection, because this node's data folder is an older copy: the peer remembers a later start of this node
+    /// than the folder records.
     OlderCopy,
-    /// A peer has refused the connection of this node, because it knows this node with another data folder, or does not know it.
+    /// A peer has refused this node's connection, because the peer remembers a different data folder for this node id, or does not know the id.
     Disowned,
     /// Campaign at once, without regard to the timers (tests and operators).
     Campaign,
@@ -140,13 +141,12 @@ pub struct Ready {
     pub fetches: Vec<Fetch>,
     /// Transfers of the leadership and changes of the membership that have ended, each exactly once.
     pub ended: Vec<(u64, ClusterEnd)>,
-    /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or
-    /// any node that answers a repair request. Repeated until this node has caught up.
+    /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or any node
+    /// that answers a repair request. An offer is repeated until this node has caught up.
     pub offers: Vec<(NodeId, EntryId)>,
     /// The last entry of a received snapshot that this node does not install, because the snapshot is not needed or not valid.
     pub refused_snapshot: Option<EntryId>,
-    /// A peer has lost its state, and the newest snapshot of this node does not reach far enough to restore it. The caller should take a
-    /// new one soon.
+    /// Whether the caller should take a new snapshot soon: a peer has lost its snapshot, and this node's snapshot is too old to replace it.
     pub snapshot_wanted: bool,
     /// Events for logging and metrics. The caller may ignore them.
     pub facts: Vec<Fact>,
@@ -157,17 +157,17 @@ pub struct Ready {
 pub struct Write {
     /// The number of this write, one higher than that of the write before.
     pub number: WriteNumber,
-    /// This is the first write since this node learnt that the disk had refused an earlier one ([`Input::NoRoom`]). Earlier writes that
-    /// have not been carried out are never carried out.
+    /// Whether this is the first write after the core received [`Input::NoRoom`] (disk full). The caller must drop all earlier writes that are still
+    /// pending.
     pub after_refusal: bool,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// The received snapshot to install; it comes before the entries. If the log holds the last entry of the snapshot, the entries after it stay,
+    /// A received snapshot to install before `entries` are appended. If the log holds the last entry of the snapshot, the entries after it stay,
     /// because this node has acknowledged them. Otherwise all entries are removed. In both cases the log then starts after the snapshot.
     pub install: Option<SnapshotMeta>,
-    /// Entries that replace damaged ones with the same ids ([`crate::stored::Stored::damaged`]), in ascending order. The log writes their
-    /// bytes in place and truncates nothing. Once the write is durable the entries are repaired. They come after the install and before the
-    /// entries.
+    /// Entries that replace damaged ones with the same ids ([`crate::stored::Stored::damaged`]), in ascending order. The log stores them at their old
+    /// indices and truncates nothing. Once the write is durable the entries are repaired. Within the write, the order is `install`, `repaired`,
+    /// `entries`.
     pub repaired: Vec<Entry>,
     /// Entries to append. If the log already holds the index of the first one, the log is truncated there first. May be empty: then the
     /// write only carries messages that wait for earlier writes.
@@ -285,7 +285,7 @@ pub enum ClusterEnd {
 /// An event in the protocol, reported for logging, metrics and the golden test scripts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Fact {
-    /// The node asks whether it would win an election in this term.
+    /// The node has started a pre-vote for the given term.
     PreCampaign(Term),
     /// The node stands for election in this term.
     Campaign(Term),
@@ -333,7 +333,7 @@ pub enum Fact {
     },
     /// The leader gives up its lease because of a leadership transfer.
     LeaseGivenUp,
-    /// This node refused its vote, or did not stand for election, because it may have promised a leader not to.
+    /// This node refused a vote or did not stand for election, because a lease promise to a leader may still forbid it.
     VoteWithheld {
         /// The candidate that did not get the vote; it may be this node itself.
         from: NodeId,
@@ -363,14 +363,15 @@ pub enum Fact {
     Damaged {
         /// The number of lost entries.
         entries: u64,
-        /// The first lost entry.
+        /// The first damaged entry of the log.
         first: EntryId,
-        /// The last lost entry.
+        /// The last damaged entry of the log.
         last: EntryId,
     },
-    /// The leader advanced its commit index, because a peer reported which entries its lost snapshot had covered.
+    /// The leader advanced its commit index because of a peer's repair request. The peer has lost its snapshot, and the entries that the snapshot
+    /// covered count as acknowledged by that peer.
     CommittedElsewhere {
-        /// The last entry that became committed by the peer's report.
+        /// The entry at the new commit index.
         last: EntryId,
         /// The peer that has lost its snapshot.
         by: NodeId,
@@ -398,10 +399,10 @@ pub enum Fact {
     },
     /// This node was behind, and now holds again all entries that it may have acknowledged.
     CaughtUp {
-        /// The last entry that the leader held when it heard of the loss.
+        /// The entry up to which this node had to catch up: the leader's last entry when the leader learned of this node's data loss.
         through: EntryId,
     },
-    /// The difference between a member's wall clock and those of a quorum has exceeded the bound, or is within it again.
+    /// A member's wall clock now differs from the quorum's time by more than the allowed skew, or has become correct again.
     Clock {
         /// The member whose wall clock was compared.
         node: NodeId,

@@ -30,7 +30,7 @@ impl Raft {
         }
     }
 
-    /// A damaged node remembers which nodes send it messages, because it may not know the members.
+    /// If this node is damaged, records `from` as a peer to ask for repairs. The entry that lists the members may itself be damaged.
     pub(crate) fn hear_for_repair(&mut self, from: NodeId) {
         if !self.log.damage.is_none() && self.repair.heard.len() < HEARD_LEN_MAX {
             self.repair.heard.insert(from);
@@ -138,9 +138,10 @@ impl Raft {
         is_free
     }
 
-    /// Advances the leader's commit index when a voter reports that its lost snapshot covered the entries up to `behind`. That voter cannot
-    /// acknowledge entries, so without its report the leader might never commit them, and never take the snapshot that restores the voter.
-    /// The voter may lie, so its report counts only as one acknowledgement.
+    /// Handles a voter's report that its lost snapshot covered the entries up to `behind`. The leader counts the report as that voter's
+    /// acknowledgement, and commits if this gives a quorum. The report alone is not enough, because the voter may lie.
+    ///
+    /// This prevents a deadlock: the voter cannot acknowledge until it gets a snapshot, and the leader cannot take that snapshot until it commits.
     fn learn_from_lost_state(&mut self, from: NodeId, behind: EntryId) {
         let RoleState::Leader(leader) = &self.role else { return };
         let membership = self.membership();
@@ -172,8 +173,8 @@ impl Raft {
             && !self.log.damage.is_hole(id.index)
     }
 
-    /// Answers a repair request without entries. If the snapshot of this node covers the wanted entries, it is offered. If it does not
-    /// reach far enough for a node that has lost its state, the caller is asked to take a new one.
+    /// Answers a repair request for which this node sends no entries. Offers this node's snapshot if it covers the wanted entries. If the peer has
+    /// lost its own snapshot and this node's is too old to replace it, asks the caller to take a new snapshot.
     fn offer_state(&mut self, from: NodeId, wanted: &[EntryId], behind: Option<EntryId>) {
         let (base, snapshot) = (self.log.base, self.snapshot);
         let is_covered = wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);

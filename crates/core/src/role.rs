@@ -26,7 +26,7 @@ pub(crate) struct Candidate {
     /// The answer of each node. The vote of a candidate for itself counts only once it is durable: a node that votes for itself, crashes and
     /// then votes for another node would give the term two leaders.
     pub(crate) votes: BTreeMap<NodeId, bool>,
-    /// The wall clocks that the voters showed in their answers. Voters that showed none are missing.
+    /// The wall clock that each voter reported in its vote response, if it reported one.
     pub(crate) clocks: BTreeMap<NodeId, u64>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Leader {
     pub(crate) uptime_start_ms: u64,
     /// The monotonic clock of this leader at its election, in microseconds; `None` if it had received no `Input::Clock`.
     pub(crate) elected_us: Option<u64>,
-    /// The heartbeat rounds that the lease is based on.
+    /// The send times of heartbeat rounds, from which the read lease is measured.
     pub(crate) lease: Lease,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Transfer {
     pub(crate) has_begun: bool,
     /// For how many ticks the leader has waited for a successor that can take over.
     pub(crate) waited_ticks: u64,
-    /// For how many ticks the leader has taken no proposals.
+    /// For how many ticks the leader has refused proposals because of this transfer.
     pub(crate) elapsed_ticks: u64,
 }
 
@@ -83,27 +83,29 @@ pub(crate) struct Transfer {
 pub(crate) struct Watch {
     /// For how many ticks this node has led.
     pub(crate) led_ticks: u64,
-    /// For how many ticks entries have waited while none was committed.
+    /// For how many ticks the commit index has not advanced although the log has uncommitted entries.
     pub(crate) uncommitted_ticks: u64,
     /// Set while the leader's disk lags behind the commit index: the commit index when the lag began, and the ticks since then. Cleared
     /// once the disk reaches that index.
     pub(crate) behind: Option<(Index, u64)>,
-    /// A score for a slow disk: rises with each tick of a long lag behind the commit index, and falls with each other tick.
+    /// A score for how slow the leader's disk is. It rises in each tick in which the disk has long been behind the commit index, and otherwise falls.
     pub(crate) behind_ticks: u64,
     /// The reason, if the leader hands over on its own decision.
     pub(crate) giving_way: Option<&'static str>,
 }
 
-/// The leader's knowledge of the members' wall clocks, besides the clock that each peer has shown (`log_time.rs`).
+/// The leader's state for comparing the members' wall clocks (`log_time.rs`). The last clock reading of each peer is in `Progress`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Clocks {
     /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
     pub(crate) reached_ms: u64,
-    /// A quorum has read its wall clocks after this time, in milliseconds since the election. It bounds the age of `reached_ms`.
+    /// The send time of a heartbeat that a quorum has answered, in milliseconds since the election. Used to bound the age of the peers' clock
+    /// readings.
     pub(crate) read_after_ms: u64,
-    /// A heartbeat round that no quorum has answered yet, and its send time. That time becomes the next `read_after_ms`.
+    /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `read_after_ms`.
     pub(crate) timed_round: Option<(u64, u64)>,
-    /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Bounds the age of the responses.
+    /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Used to tell whether a heartbeat response is
+    /// recent enough to measure clock skew.
     pub(crate) asked: (u64, u64),
     /// The members whose clocks were last reported as wrong.
     pub(crate) off: BTreeSet<NodeId>,
@@ -112,8 +114,8 @@ pub(crate) struct Clocks {
 /// The send times of a leader's heartbeat rounds, from which the lease is measured (`lease.rs`). The peers' promises are in `Progress`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Lease {
-    /// Round numbers and the times at which the rounds were sent, by the leader's clock in microseconds. Not all rounds are noted: an
-    /// answer to a missing round counts for the noted round before it. Invariant: both numbers rise.
+    /// Pairs of a heartbeat round and its send time, by the leader's clock in microseconds. A round that is not recorded uses the send time of the
+    /// last recorded round before it. Invariant: rounds and times rise.
     pub(crate) rounds: VecDeque<(u64, u64)>,
 }
 
@@ -133,7 +135,7 @@ impl RoleState {
         leader
     }
 
-    /// What this leader knows of a peer. `None` if this node does not lead or does not know the peer.
+    /// The replication progress of `peer`. `None` if this node does not lead or does not know the peer.
     pub(crate) fn peer_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
         let RoleState::Leader(leader) = self else { return None };
         leader.peers.get_mut(&peer)
@@ -210,5 +212,5 @@ impl Lease {
     }
 }
 
-/// For how many heartbeat rounds the leader records the send time within the length of one lease promise.
+/// The limit on how many heartbeat send times the leader records during the length of one lease promise.
 const ROUNDS_NOTED_MAX: u64 = 32;

@@ -18,9 +18,9 @@ use crate::types::{EntryId, Index, Term};
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers.
     pub last: EntryId,
-    /// The term of the node that took the snapshot, at least the term in which the last entry was committed. A node that installs the
-    /// snapshot or starts from it adopts this term. In an older term it could send a leader answers about other entries with the same
-    /// indices.
+    /// The term of the node that took the snapshot; at least the term in which the last covered entry was committed. A node that installs the
+    /// snapshot or starts from it adopts this term. Otherwise it could acknowledge the snapshot to an outdated leader, whose log has different
+    /// entries at the same indices.
     pub term: Term,
     /// The timestamp of the last covered entry, in milliseconds. Entries after the snapshot must not have a lower timestamp.
     pub timestamp_ms: u64,
@@ -30,13 +30,13 @@ pub struct SnapshotMeta {
     pub membership_index: Index,
     /// The membership that is in force at the last entry that the snapshot covers.
     pub membership: Arc<Membership>,
-    /// The feature level of the state, at least 1. It is not part of the state, so that a binary that cannot read the state learns this
-    /// before it fetches, installs or reads anything.
+    /// The feature level that a binary must support to read the snapshot, at least 1. It is in the metadata, so that an older binary can refuse the
+    /// snapshot before it fetches or installs the contents.
     pub level: Level,
 }
 
-/// Identifies one snapshot down to its bytes. Two nodes may write the state of the same index in different bytes, and pieces of the two
-/// must never be mixed.
+/// Identifies the exact contents of a snapshot file. The snapshots of two nodes at the same index may differ in their bytes, so a download must never
+/// mix chunks of both.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapshotName {
     /// The last entry that the snapshot covers.

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
-/// The wait before a node may vote (`behind.rs`). After a start the node waits until its peers have had time to tell it that its data folder
-/// is an older copy. After a loss it always waits for a whole election timeout: the leader that it hears may have been replaced by a newer
-/// one, which this node has forgotten.
+/// A period in which this node does not vote (`behind.rs`). After a start, it gives the peers time to report that this node's data folder is an older
+/// copy. After a data loss is noticed, it lasts a whole election timeout: the node may be following an outdated leader, and needs time to hear from a
+/// newer one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Greeting {
     /// The ticks until the wait before voting ends.
@@ -64,12 +64,13 @@ pub(crate) struct Repair {
     pub(crate) pause_ticks: u64,
     /// Whether this round has repaired anything.
     pub(crate) progressed: bool,
-    /// The next request starts with the first missing entry at or after this index. So entries that no peer holds do not keep others from
-    /// being requested.
+    /// The index from which the next repair request lists missing entries. It moves past entries that no peer could supply, so that later entries are
+    /// requested too.
     pub(crate) cursor: Index,
     /// The nodes that have sent messages since the start. They are asked for repairs too, because the membership entry may be damaged.
     pub(crate) heard: BTreeSet<NodeId>,
-    /// The peer for which entries are being read back from the log. For a donation also the last entry of the candidate's log.
+    /// The peer for which a disk read of entries is under way. If the peer is a candidate that gets a donation, the second value is the last entry of
+    /// its log.
     pub(crate) reading_for: Option<(NodeId, Option<EntryId>)>,
     /// For each voter that has reported a lost snapshot: the last entry that the snapshot covered, according to the voter.
     pub(crate) covered: BTreeMap<NodeId, EntryId>,
@@ -109,7 +110,8 @@ pub(crate) struct Backoff {
 }
 
 impl DiskGauge {
-    /// Advances the measurement by `elapsed` ticks; `busy` says whether a write is pending. An idle disk halves its mean every `timeout` ticks.
+    /// Advances the measurement of disk latency by `elapsed` ticks; `busy` says whether a write is pending. While the disk is idle, the mean latency
+    /// is halved every `timeout` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, busy: bool, timeout: u64) {
         self.since_ticks = self.since_ticks.saturating_add(elapsed);
         if !busy && self.since_ticks >= timeout {
@@ -121,7 +123,7 @@ impl DiskGauge {
     /// Adds the duration of the write that just became durable to the moving mean.
     pub(crate) fn on_persisted(&mut self) {
         let sample = self.since_ticks.min(u64::from(u32::MAX)) * 16;
-        // Rounded up, so that a mean of one sixteenth can still fall to zero.
+        // Subtract a quarter of the moving mean, rounded up, so that a small mean can still reach zero.
         self.mean_sixteenths -= self.mean_sixteenths.div_ceil(4);
         self.mean_sixteenths += sample / 4;
         self.since_ticks = 0;

@@ -92,8 +92,8 @@ pub struct PeerStatus {
     pub inflight: usize,
     /// Whether the peer answered within the election timeout.
     pub recently_active: bool,
-    /// By how many milliseconds the peer's wall clock was ahead of the leader's when it last answered; `None` if it has shown no clock. Too
-    /// low by up to the time that the answer took.
+    /// By how many milliseconds the peer's wall clock was ahead of the leader's when it last answered; `None` if unknown. The network delay of the
+    /// response makes the value slightly too low.
     pub clock_skew_ms: Option<i64>,
     /// The feature level that the peer's binary supports; 0 if the peer has not reported it.
     pub features: Level,
@@ -104,7 +104,7 @@ pub struct PeerStatus {
 pub enum PeerState {
     /// One message at a time, until it is known where the logs agree.
     Probe,
-    /// A stream of messages, bounded by the in-flight window.
+    /// The leader streams entries to the peer, up to the limit for unacknowledged appends.
     Replicate,
     /// The peer needs compacted entries, and was offered the snapshot.
     Snapshot,

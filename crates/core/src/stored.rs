@@ -14,9 +14,9 @@ pub struct Stored {
     /// The newest snapshot, if there is one. The node starts from its state. There is no gap between snapshot and log: the last entry that
     /// the snapshot covers is not before `base` and not after `last`.
     pub snapshot: Option<SnapshotMeta>,
-    /// Set if the log is compacted, and no readable snapshot covers the compacted entries. The value is the last entry that a lost snapshot
-    /// is known to have covered, at least `base`; all entries up to it are committed. A snapshot from a peer restores the state if it
-    /// covers `base`. Invariant: `snapshot` is then `None`, and `base` is not [`EntryId::ZERO`].
+    /// Set if the log is compacted, and no readable snapshot covers the compacted entries. The value is the last entry that the lost snapshot is
+    /// known to have covered. That entry is committed, and is not before `base`. A snapshot from a peer restores the state if it covers `base`.
+    /// Invariant: `snapshot` is then `None`, and `base` is not [`EntryId::ZERO`].
     pub snapshot_lost: Option<EntryId>,
     /// The entry before the first one in the log: [`EntryId::ZERO`] until the log is first compacted.
     pub base: EntryId,
@@ -26,9 +26,9 @@ pub struct Stored {
     /// The membership of the snapshot, and all membership entries of the log after it, with their indices, in order. Without a snapshot,
     /// those of the whole log. Damaged membership entries are missing.
     pub memberships: Vec<(Index, Arc<Membership>)>,
-    /// The entries whose ids are known and whose bytes are lost, ascending. They count in `last` and in `term_starts` like all others,
-    /// because the node may have acknowledged them. They are never in `tail` and never read back until they have been repaired
-    /// ([`crate::ready::Write::repaired`]). Invariant: all of them come after `base`, and after the entries that the snapshot covers.
+    /// The ids of the entries whose bytes are lost, in ascending order. `last` and `term_starts` include these entries, because the node may have
+    /// acknowledged them. They are never in `tail` and never read back until they have been repaired ([`crate::ready::Write::repaired`]). Invariant:
+    /// all of them come after `base`, and after the entries that the snapshot covers.
     pub damaged: Vec<EntryId>,
     /// The newest consecutive entries that fit into `Config::window_bytes_max`, and at least the last one. All of them come after the last
     /// damaged entry. Invariant: ends with `last`; empty if `last` is damaged.
@@ -69,7 +69,7 @@ impl Stored {
         stored
     }
 
-    /// The state of a new initial member: the bootstrap entry.
+    /// The stored state of a founding member of a new cluster: a log with only the bootstrap entry.
     pub fn bootstrap(membership: Membership) -> Stored {
         Stored::of_entries(HardState::default(), vec![Entry::bootstrap(membership)])
     }

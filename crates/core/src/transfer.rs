@@ -94,9 +94,8 @@ impl Raft {
     /// Advances the leadership transfer, if there is one. The transfer begins once a successor can take over, and stops again if the
     /// successor says that it cannot.
     ///
-    /// The leader tells the successor to stand for election once its log is as long as the leader's: with a shorter log it would lose, and the
-    /// cluster would have no leader. The leader repeats the message with each heartbeat, because a message may be lost. A second one has no
-    /// effect.
+    /// The leader sends `TimeoutNow` only once the successor holds all entries. With a shorter log the successor could lose the election and leave
+    /// the cluster without a leader. `TimeoutNow` may be lost, so it is repeated with each heartbeat; duplicates have no effect.
     pub(crate) fn urge_successor(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let Some(mut transfer) = leader.transfer else { return };
@@ -121,7 +120,7 @@ impl Raft {
             self.void_promises();
             self.send(to, Message::TimeoutNow { round });
             if !self.may_campaign() {
-                // No candidate asks a removed node for its vote, so this node would not notice the new leader.
+                // This leader was removed from the cluster, so it will get no vote request that tells it the new term. It must step down by itself.
                 self.become_follower(None, "it was removed and has handed over");
             }
         }
@@ -133,8 +132,8 @@ impl Raft {
         leader.transfer.filter(|transfer| transfer.has_begun).map(|transfer| transfer.to)
     }
 
-    /// Advances the timers of a transfer. The leader aborts the transfer when the successor has not taken over within an election timeout,
-    /// or when no node could take over within two.
+    /// Advances the timers of a leadership transfer. Aborts the transfer if no successor becomes ready within two election timeouts, or if a ready
+    /// successor has not taken over within one election timeout.
     pub(crate) fn on_transfer_tick(&mut self, elapsed: u64) {
         let timeout = self.config.election_timeout_ticks;
         // A leader whose disk is full takes no proposals, so it does not wait for a successor to become ready.
@@ -161,9 +160,8 @@ impl Raft {
         }
     }
 
-    /// The leader asks this node to take over. Only the leader that this node follows may do so. A late message has no effect: it belongs to an
-    /// older term, or to an older round than the newest promise of this node. If this node may not vote now, it tells the leader at once, and
-    /// the leader chooses another successor.
+    /// Handles `TimeoutNow`: this node campaigns at once, if the sender is its current leader. The message has no effect while a lease promise for a
+    /// heartbeat after `round` lasts. If this node may not vote now, it tells the leader, so that the leader can choose another successor.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId, round: u64) {
         if matches!(self.role, RoleState::Leader(_)) || self.leader() != Some(from) {
             return;
@@ -177,6 +175,6 @@ impl Raft {
     }
 }
 
-/// For how many election timeouts a leader waits until a successor can take over. With leases a node may vote one election timeout after its
-/// start, and its next heartbeat response says so.
+/// For how many election timeouts a leader waits for a successor to become ready. One is not enough: with leases, a restarted successor may not vote
+/// for one election timeout, and only then reports that it is ready.
 const SUCCESSOR_TIMEOUTS_MAX: u64 = 2;

@@ -25,7 +25,7 @@ impl NodeId {
         NodeId(number)
     }
 
-    /// The id with this number, or `None` if there is no such id. All node ids from outside are checked here.
+    /// The node id with this number; `None` if the number is 0 or above `NODE_ID_MAX`. Use it for numbers from the network, the disk or a user.
     pub const fn checked(number: u64) -> Option<NodeId> {
         if number == 0 || number > NODE_ID_MAX { None } else { Some(NodeId(number)) }
     }
@@ -112,23 +112,25 @@ impl EntryId {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 
-/// A Raft group within a cluster. Always 0: every format carries it, so that many groups can share one log later.
+/// The id of a Raft group within a cluster. Always 0 for now. The binary formats include it, so that a future version can run many groups on one log.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct GroupId(pub u32);
 
-/// One start of a node, as its peers remember it. Each start has a higher number than the start before. A node that shows a lower number
-/// than before, or the same number with another value, runs on an older copy of its data folder, or runs twice from copies of the folder.
+/// Identifies one start of a node's process. Each start has a higher `number` than the one before, and peers remember the newest id. If a node
+/// presents a lower `number`, or the same `number` with another `value`, it runs on an older copy of its data folder, or two processes run on copies
+/// of that folder.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StartId {
-    /// The start counter of the data folder. Only starts that a peer has seen are counted.
+    /// How many times the node has started on this data folder. Starts that no peer has seen are not counted.
     pub number: u64,
-    /// The upper half is random. The lower half is a [`seal`](crate::seal::seal) of the upper half and the number, by which the node
-    /// recognises its own starts.
+    /// The upper 32 bits are random. The lower 32 bits are a keyed hash ([`seal`](crate::seal::seal)) of the random bits and `number`, with which the
+    /// node verifies that it created this start id.
     pub value: u64,
 }
 
 impl StartId {
-    /// Creates the id of start `number`, authenticated with the secret `key` of the data folder. `random` distinguishes starts with equal numbers.
+    /// Creates the id for a node's start with the counter `number`, authenticated with the secret `key` of the data folder. `random` distinguishes
+    /// starts with equal numbers.
     pub fn new(key: u128, number: u64, random: u64) -> StartId {
         let random = random >> 32;
         StartId { number, value: random << 32 | crate::seal::seal(key, [number, random]) >> 32 }
@@ -145,8 +147,8 @@ impl StartId {
     }
 }
 
-/// The number of a write of one node. It only rises, so the acknowledgement of one write is never taken for that of another write of the
-/// same index (etcd/raft's "append ABA race").
+/// The sequence number of a node's disk write. The same log index may be written twice with different entries, so only this number tells which write
+/// has completed (etcd/raft's "append ABA race").
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct WriteNumber(pub u64);
 

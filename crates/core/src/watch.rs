@@ -51,7 +51,7 @@ impl Raft {
             self.role.lead_mut().watch.giving_way = Some(reason);
             self.become_follower(None, reason);
         } else if hands_over {
-            // One transfer at a time.
+            // A leadership transfer is already under way, so do not start another.
         } else if slow && let Some(to) = self.node_with_faster_disk() {
             self.begin_rest();
             self.give_way(to, DISK_SLOW);
@@ -61,11 +61,11 @@ impl Raft {
         }
     }
 
-    /// Whether nothing has been committed for a long time only because entries get lost on the way: a quorum would hold them if it received
-    /// them. It counts the followers that answer heartbeats, can write, and have not acknowledged any new entry for a long time.
+    /// Whether commits have stalled for a long time because the network loses this leader's appends. A follower is assumed to miss appends if it
+    /// answers heartbeats and can write, but has long acknowledged no new entry. True only if the next entry would have a quorum with those
+    /// followers.
     ///
-    /// A follower that returns after an absence also seems to receive no entries for a moment. So the time without a commit decides: a
-    /// leader that commits stays, even if one follower receives no entries.
+    /// Always false while the leader still commits, because a follower that was offline also seems to miss appends for a moment.
     fn loses_entries(&self) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let lost_ticks = timeout.saturating_mul(LOST_TIMEOUTS);
@@ -111,12 +111,12 @@ impl Raft {
         })
     }
 
-    /// The best successor among the other voters that satisfy `suits`: it was heard lately, holds all committed entries, is not in a
-    /// backoff, and can take over now.
+    /// Chooses the best successor among the other voters that satisfy `suits`. A successor must have answered recently, hold all committed entries,
+    /// and be able to take over now. Nodes that recently stepped down as unfit are excluded.
     fn fittest(&self, suits: impl Fn(&Progress, Standing) -> bool) -> Option<NodeId> {
         let leader = self.role.lead();
         if self.commit < leader.term_first {
-            // This leader does not know the newest commit index yet.
+            // Until its no-op is committed, this leader cannot tell which peers hold all committed entries.
             return None;
         }
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);

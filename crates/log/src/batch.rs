@@ -1,5 +1,5 @@
-//! A batch: everything that one turn writes. It begins with a start record, holds entries and hard state, and ends
-//! with a footer in a sector of its own.
+//! A batch: the records that the log writes to the disk together. It begins with a start record, holds entries and hard state,
+//! and ends with a footer in a sector of its own.
 //!
 //! ```text
 //!  sector            sector                              sector                sector
@@ -44,8 +44,8 @@ pub(crate) struct Footer {
     pub(crate) head: BatchHead,
     /// The offset of the start record in the segment.
     pub(crate) start: u64,
-    /// The number of sectors before the footer that were written as zeros. If recovery finds more zero sectors, a crash
-    /// may have lost writes. If it does not, an invalid record is damage.
+    /// How many sectors of the batch were all zeros when it was written. Recovery uses the count to classify an invalid record:
+    /// with more zero sectors than this, a crash may have torn the write; otherwise the batch is damaged.
     pub(crate) zero_sectors: u32,
     /// Term and vote at the end of the batch.
     pub(crate) hard_state: HardState,
@@ -100,8 +100,8 @@ impl Footer {
     }
 }
 
-/// Encodes batches into one buffer that is reused. A turn needs more than one batch only if its entries have more terms
-/// than one footer can list.
+/// Encodes batches into a reused buffer. One write to the file is normally one batch. It is split only if its entries have more
+/// terms than one batch footer can list.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     group: GroupId,
@@ -168,7 +168,7 @@ impl Encoder {
         self.records += 1;
     }
 
-    /// Adds an entry that is appended to the log.
+    /// Adds a new log entry to the batch.
     pub(crate) fn entry(&mut self, entry: &Entry) {
         match self.runs.last_mut() {
             Some(run)
@@ -226,7 +226,7 @@ impl Encoder {
         assert!(self.out.len().is_multiple_of(SECTOR), "a batch ends with a sector");
     }
 
-    /// The bytes to write.
+    /// The encoded batches, ready to be written to the segment.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.out
     }

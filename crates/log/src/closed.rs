@@ -104,7 +104,7 @@ impl Closing {
         Ok(Some((closing, flaw)))
     }
 
-    /// Checks that the log `found` at the start is the log that the node had at its shutdown (case D19).
+    /// Checks that `found`, the state of the log after recovery, equals the state that was recorded at the clean shutdown (case D19).
     pub(crate) fn check(&self, found: &Closing) -> Result<(), LogError> {
         if self == found {
             return Ok(());
@@ -143,7 +143,7 @@ pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     Ok(())
 }
 
-/// The first copy of the file, in the data folder. The second copy is in the folder of the segments.
+/// The name of the file that records a clean shutdown, in the data folder. A second copy is in the folder of the segments.
 pub(crate) const CLOSED_FILE: &str = "CLOSED";
 const NAMES: [&str; 2] = [CLOSED_FILE, "wal/CLOSED"];
 const CLOSED_MAGIC: [u8; 8] = *b"QRTEEND\n";

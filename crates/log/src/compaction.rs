@@ -81,11 +81,11 @@ impl<D: Disk> Log<D> {
         Ok(self.index.base())
     }
 
-    /// The newest segment that may become the first one after compaction: its position in `marks`, and the entry before it.
+    /// Finds the newest segment with which the log can begin after compaction. Returns its position in `marks`, and the new base:
+    /// the entry that was last in the log when the segment was created.
     ///
-    /// A segment may hold entries that were truncated later, and even entries that were appended again after that. So
-    /// the log may begin with a segment only if the entry before the segment is still in the log, and if the segment
-    /// and all later ones hold no entry at or below the index of that entry.
+    /// Truncations make two checks necessary. The new base must still be in the log. And no segment that is kept may hold an
+    /// entry at or below the index of the new base.
     fn first_to_keep(&self, through: Index) -> Option<(usize, EntryId)> {
         let mut lowest = None;
         for (place, mark) in self.marks.iter().enumerate().skip(1).rev() {
@@ -99,10 +99,9 @@ impl<D: Disk> Log<D> {
         None
     }
 
-    /// Installs the snapshot that arrived from a peer. If the log holds the last entry that the snapshot covers, the
-    /// entries after it stay, because this node has acknowledged them; damaged entries before it are no longer
-    /// needed. Returns true in this case. Otherwise the log starts again after the snapshot: all its entries are
-    /// removed, and `hard_state` is kept.
+    /// Installs a snapshot from a peer, and returns whether the log holds the snapshot's last entry. If so, the log keeps the
+    /// later entries, because this node has acknowledged them, and drops the earlier ones, damaged or not. If not, all entries
+    /// are removed, and an empty log with `hard_state` begins in a new segment.
     ///
     /// If the disk has no space for the new segment, the old log stays in use: it still has space for term and vote.
     /// A repeated attempt, or the next start, completes the install.
@@ -119,7 +118,7 @@ impl<D: Disk> Log<D> {
             Anew { base: meta.last, segment: self.end.segment + 1, batch: self.next_batch, hard_state };
         let begun = begin_anew(self.dir.disk(), &self.options, anew);
         if matches!(begun, Err(LogError::Full { .. })) {
-            // The file LOG does not name the new segment yet, so the segment can be removed.
+            // Remove the new segment of the failed install. That is safe, because the file LOG does not refer to it yet.
             let _ = self.dir.disk().remove(&segment_name(anew.segment));
         }
         let (file, len) = begun?;

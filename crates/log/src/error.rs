@@ -19,7 +19,7 @@ pub enum LogError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// An earlier write or sync failed. After that, a successful sync proves nothing (fsyncgate).
+    /// The log refuses the call because an earlier write or sync failed. A later sync could succeed although data was lost (fsyncgate).
     #[error(
         "the log takes no more writes, because an earlier one failed: restart the node, so that it reads the true content of the disk"
     )]
@@ -43,7 +43,7 @@ pub enum LogError {
         /// The file's name within the data folder.
         file: String,
     },
-    /// The disk holds other bytes than those that were written.
+    /// A file is damaged: its bytes differ from the bytes that were written.
     #[error("{file} is damaged at byte {offset}: {what}")]
     Corrupt {
         /// The file's name within the data folder.
@@ -58,9 +58,9 @@ pub enum LogError {
     NewerFormat {
         /// The file's name within the data folder.
         file: String,
-        /// The version in the file.
+        /// The format version of the file.
         found: u32,
-        /// The newest version that is understood.
+        /// The newest format version that this binary can read.
         max: u32,
     },
     /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::level_max`]. Nothing was changed.
@@ -108,7 +108,7 @@ pub enum LogError {
              cluster: start this node with an empty data folder and `quorate server --join`"
     )]
     GivenUp {
-        /// The new cluster.
+        /// The new cluster that has replaced the cluster of this data folder.
         by: ClusterId,
     },
     /// The folder belongs to another node of the cluster.
@@ -134,24 +134,24 @@ pub enum LogError {
         /// The incarnation that the peer sent in its handshake.
         shown: u128,
     },
-    /// A peer reports an older start than this node has recorded for it: a copy of the peer's data folder is in use.
+    /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy of the peer's data folder is in use.
     #[error(
         "node {node} shows start {} of its data folder, but start {} is known: the node runs on an older copy of the folder, or another \
              process runs on a copy",
         shown.number, known.number
     )]
     OlderStart {
-        /// The peer that reported the older start.
+        /// The peer that sent an outdated `StartId`.
         node: NodeId,
-        /// The newest start that this node has recorded for the peer.
+        /// The newest `StartId` that this node has recorded for the peer.
         known: StartId,
-        /// The start that the peer sent in its handshake.
+        /// The `StartId` that the peer sent in its handshake.
         shown: StartId,
     },
     /// The file PEERS is full.
     #[error("the file PEERS is full: it holds {max} nodes")]
     TooManyPeers {
-        /// The largest number of peers in the file.
+        /// The maximum number of peers that the file PEERS can hold.
         max: usize,
     },
 }

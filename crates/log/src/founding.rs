@@ -4,8 +4,9 @@
 //! as if they came from a peer, into an empty folder. The source folder does not change. The file NODE is written
 //! last: if a crash comes earlier, no node starts on the new folder.
 //!
-//! The new log ends with the founding entry, which holds the new members. Each copied membership is replaced by these members, because
-//! a joining node checks that each membership is a valid change of the previous one, and no such change leads from old to new.
+//! The new log ends with the founding entry, which holds the new members. Every older membership in the copy is replaced by the
+//! new members too. Otherwise a joining node would refuse the log, because the step from the old members to the new ones is not a
+//! valid membership change.
 
 use std::io;
 use std::sync::Arc;
@@ -33,9 +34,9 @@ pub struct Founding {
     pub owner: Wanted,
     /// The random incarnation of the new folder.
     pub incarnation: u128,
-    /// The term of the last entry, and a vote of the first node for itself.
+    /// The initial hard state of the new cluster's first node: the term of `entry`, and a vote for itself.
     pub hard_state: HardState,
-    /// The last entry of the new log, after all entries of the source: the members of the new cluster.
+    /// The membership entry that lists the members of the new cluster. It is appended after all copied entries.
     pub entry: Entry,
     /// The length of a segment, in bytes.
     pub segment_bytes: u64,
@@ -116,7 +117,7 @@ struct NewLog<'a, T: Disk> {
     target: &'a T,
     founding: &'a Founding,
     log: Log<T>,
-    /// The number of the last write.
+    /// The number of the last write to the new log.
     number: WriteNumber,
 }
 

@@ -13,7 +13,7 @@ use crate::small_file;
 pub struct GivenUp {
     /// The new cluster.
     pub cluster: ClusterId,
-    /// The first node of the new cluster: the one with the best log.
+    /// The first node of the new cluster: the node with the most up-to-date intact log.
     pub founder: NodeId,
     /// The token from which the id of the new cluster is computed, at most 255 bytes.
     pub token: String,
@@ -39,7 +39,7 @@ impl GivenUp {
         Ok(Some(GivenUp { cluster, founder, token }))
     }
 
-    /// Writes the file durably. From then on no node starts on the folder.
+    /// Writes the file GIVEN-UP durably. From then on, every node refuses to start with this data folder.
     ///
     /// # Errors
     /// [`LogError::Io`].

@@ -39,11 +39,10 @@ pub struct Identity<D: Disk> {
 /// The content of the file PEERS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Met {
-    /// The current start of this node.
+    /// The id of this node's current start (one run of the process): a number and a random value.
     start: StartId,
-    /// Whether a peer may have seen the current start. The next start gets a higher number only if this is set.
-    /// Otherwise a node on an older copy of its folder could restart until its number exceeds the number that its peers
-    /// know, and they would not notice the copy.
+    /// Whether a peer may have seen this node's current start number. Only then does a restart increase the number. Peers
+    /// recognise an old copy of the data folder by its low start number, so restarts alone must not let the copy catch up.
     shown: bool,
     /// The incarnation and the newest start of each known peer.
     peers: BTreeMap<NodeId, (u128, StartId)>,
@@ -87,7 +86,7 @@ impl<D: Disk + Clone> Identity<D> {
         let mut identity = Identity { disk, wanted, incarnation, met };
         if identity.met.shown {
             match identity.start_above(identity.met.start.number, value_of(fresh)) {
-                // On a full disk the node keeps the number of its last start, which its peers accept.
+                // If the disk is too full to store a new `StartId`, the node reuses the previous one. Peers accept an unchanged `StartId`.
                 Ok(()) | Err(LogError::Full { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -95,13 +94,13 @@ impl<D: Disk + Clone> Identity<D> {
         Ok((identity, created))
     }
 
-    /// The current start of this node. The handshake shows it to peers.
+    /// The id of this node's current start (one run of the process). The node sends it to its peers in the handshake.
     pub fn start(&self) -> StartId {
         self.met.start
     }
 
-    /// Gives the current start a number above `known` and the random value `value`. Changes nothing if its number is
-    /// higher already.
+    /// Durably raises this node's start number above `known`, with `value` as the random part of the new `StartId`. Changes
+    /// nothing if the number is above `known` already.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if `known` is the highest possible number. [`LogError::Full`], [`LogError::Io`].
@@ -135,8 +134,8 @@ impl<D: Disk + Clone> Identity<D> {
         self.met.peers.get(&node).map(|(incarnation, _)| *incarnation)
     }
 
-    /// Durably records the incarnation and the newest start of a peer. Also records that the peer has seen the start of
-    /// this node, because a handshake exchanges both starts. Writes the file PEERS only if something is new.
+    /// Durably records the incarnation and the `StartId` that a peer sent in a handshake. Also records that the peer now knows
+    /// this node's `StartId`. Writes the file PEERS only if something is new.
     ///
     /// # Errors
     /// [`LogError::OtherIncarnation`] if the peer is known with another incarnation, and [`LogError::OlderStart`] if
@@ -160,7 +159,7 @@ impl<D: Disk + Clone> Identity<D> {
         let mut met = Met { shown: true, ..self.met.clone() };
         met.peers.insert(node, (incarnation, start));
         match self.replace(met.clone()) {
-            // A full disk is no reason to refuse a known peer. The new start is kept in memory until this node stops.
+            // A full disk is no reason to refuse a known peer. The peer's new `StartId` is then kept only in memory.
             Err(LogError::Full { .. }) if known.is_some() => self.met = met,
             replaced => replaced?,
         }
@@ -186,7 +185,7 @@ impl Met {
     }
 }
 
-/// Takes the random value of a start from 128 random bits.
+/// Derives the random part of a `StartId` from 128 random bits.
 #[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits make a value")]
 fn value_of(fresh: u128) -> u64 {
     fresh as u64
@@ -268,14 +267,14 @@ pub(crate) fn refuse_fewer_peers<D: Disk>(disk: &D, known: &[u8]) -> Result<(), 
     Ok(())
 }
 
-/// Encodes cluster id and node id, with which the bodies of the files NODE and PEERS begin.
+/// Encodes the owner of the data folder: cluster id and node id. The bodies of the files NODE and PEERS begin with these bytes.
 fn owner(wanted: Wanted) -> Vec<u8> {
     let mut body = wanted.cluster.0.to_vec();
     body.put_u64_le(wanted.node.get());
     body
 }
 
-/// Reads the owner at the beginning of a file's body and compares it with the expected one.
+/// Reads the cluster id and the node id from the beginning of `body`. Fails if they differ from `wanted`.
 fn check_owner(file: &str, body: &mut &[u8], wanted: Wanted) -> Result<(), LogError> {
     if body.len() < OWNER_LEN {
         return Err(LogError::corrupt(file, 0, "the file is too short"));
@@ -321,7 +320,7 @@ fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
     Ok(Met { start, shown, peers })
 }
 
-/// Decodes a start from a body that is long enough.
+/// Decodes a `StartId`; `None` if its number is too high. The caller must ensure that `body` has at least 16 bytes.
 fn take_start(body: &mut &[u8]) -> Option<StartId> {
     let start = StartId { number: body.get_u64_le(), value: body.get_u64_le() };
     (start.number <= NUMBER_MAX).then_some(start)
@@ -334,7 +333,7 @@ const NODE_MAGIC: [u8; 8] = *b"QRTENOD\n";
 pub(crate) const PEERS_FILE: &str = "PEERS";
 const PEERS_MAGIC: [u8; 8] = *b"QRTEPEE\n";
 const OWNER_LEN: usize = 24;
-/// The bytes before the first peer in the file PEERS: cluster id, node id, the current start, and the flag `shown`.
+/// The length of the fields before the first peer in the file PEERS: cluster id, node id, this node's `StartId`, and the flag `shown`.
 const MET_HEAD_LEN: usize = OWNER_LEN + 16 + 1;
 /// The length of a peer's id and incarnation.
 const STORE_LEN: usize = 24;

@@ -18,7 +18,7 @@ pub struct Incoming<D: Disk> {
     file: D::File,
     options: SnapshotOptions,
     header: Header,
-    /// The next missing piece. Invariant: all pieces before it are in the file and were checked.
+    /// The number of the next snapshot piece to receive. Invariant: all earlier pieces are in the file and were checked.
     next: u64,
     check: u32,
 }
@@ -53,8 +53,8 @@ impl<D: Disk + Clone> Incoming<D> {
         Ok(Incoming { disk: disk.clone(), file, options, header, next: 1, check: 0 })
     }
 
-    /// Counts the correct pieces at the beginning of the file, and writes them again. After a failed sync the system
-    /// may show bytes that never reached the disk, and the next sync would succeed without writing them.
+    /// Resumes a snapshot transfer: keeps the intact pieces at the beginning of the temporary file, and writes them again. The
+    /// rewrite is needed after a failed sync, when the page cache may hold bytes that no later sync would write to the disk.
     fn take_stock(&mut self, first: &Bytes) -> Result<(), LogError> {
         let failed = |error| LogError::of_growing("cannot write", INCOMING_FILE, error);
         self.disk.write_at(&self.file, first, 0).map_err(failed)?;
@@ -76,12 +76,12 @@ impl<D: Disk + Clone> Incoming<D> {
         self.header.name()
     }
 
-    /// The next missing piece; equal to [`Incoming::pieces`] if all are there.
+    /// The number of the next snapshot piece to receive; equal to [`Incoming::pieces`] if the snapshot is complete.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// The number of pieces, including the header.
+    /// The number of pieces in which the snapshot is sent. The header counts as one piece.
     pub fn pieces(&self) -> u64 {
         1 + self.header.pieces()
     }
@@ -131,14 +131,14 @@ pub(crate) fn adopt<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogErr
     let failed = |error| LogError::io("cannot install", INCOMING_FILE, error);
     let name = file_name(meta.last, Origin::Received);
     match disk.rename(INCOMING_FILE, &name) {
-        // An earlier attempt renamed the file and then found no space for the new segment.
+        // The snapshot already has its final name: an earlier attempt to install it renamed it, and then failed because the disk was full.
         Err(error) if error.kind() == io::ErrorKind::NotFound && disk.open(&name).is_ok() => {}
         renamed => renamed.map_err(failed)?,
     }
     disk.sync_dir(SNAPSHOT_DIR).map_err(failed)
 }
 
-/// Renames a snapshot that was just written here, so that the log can install it like one from a peer.
+/// Gives a snapshot that this node wrote itself the file name of an incoming snapshot, so that the log can install it.
 pub(crate) fn take_for_arrived<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
     let renamed = disk.rename(&file_name(meta.last, Origin::Taken), INCOMING_FILE);
     renamed.map_err(|error| LogError::io("cannot rename", INCOMING_FILE, error))
@@ -154,5 +154,5 @@ pub fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     }
 }
 
-/// The temporary file of an incomplete snapshot. Its name need not be durable before the snapshot is complete.
+/// The temporary file for a snapshot that is being received. Its directory entry need not be synced before the snapshot is complete.
 const INCOMING_FILE: &str = "snapshot/incoming.part";

@@ -29,7 +29,7 @@ pub(crate) struct LogIndex {
 pub(crate) struct Extent {
     pub(crate) first: Index,
     pub(crate) last: Index,
-    /// The position of the first entry's record.
+    /// The segment and the offset of the first entry of this `Extent`.
     pub(crate) place: Position,
 }
 
@@ -111,7 +111,7 @@ impl LogIndex {
         self.damaged.insert(id.index);
     }
 
-    /// Records that damaged bytes follow the last entry's record, so that reads do not continue through them.
+    /// Notes that damaged bytes follow the last entry in the file. The next entry then gets its own file position, so that reads skip the damage.
     pub(crate) fn interrupt(&mut self) {
         self.broken = true;
     }
@@ -172,8 +172,7 @@ impl LogIndex {
         }
     }
 
-    /// Removes all entries up to `base`. The first extent may still begin at or below the base; nothing is read
-    /// there.
+    /// Removes all entries up to and including `base`. An `Extent` (range of entries) is kept whole if it also holds entries after `base`.
     pub(crate) fn compact(&mut self, base: EntryId) {
         assert!(
             base.index >= self.base.index && base.index <= self.last.index,

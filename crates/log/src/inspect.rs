@@ -30,11 +30,11 @@ pub struct Finding {
     pub offset: u64,
     /// The text that describes the finding.
     pub what: String,
-    /// Whether the finding is normal; if not, what the next start does about it.
+    /// The severity of the finding.
     pub state: FindingState,
 }
 
-/// Whether a finding is normal.
+/// The severity of a finding: whether the inspected data is intact, and if not, whether the node can still start.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum FindingState {
     /// The inspected part of the log is intact.
@@ -49,7 +49,7 @@ pub enum FindingState {
     Newer,
 }
 
-/// The sums over all findings.
+/// The summary of an inspection: counts of files, records and problems.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Totals {
     /// The number of segment files.
@@ -149,7 +149,8 @@ impl Inspection<'_> {
         (self.on_finding)(&Finding { file: file.to_owned(), offset, what, state });
     }
 
-    /// Turns damage into a finding. Only a disk that cannot be read ends the inspection.
+    /// Returns the value of `result`. If `result` reports a damaged, foreign or too new file, emits a finding and returns `None`.
+    /// Other errors are returned and end the inspection.
     fn keep<T>(&mut self, result: Result<T, LogError>) -> Result<Option<T>, LogError> {
         match result {
             Ok(found) => Ok(Some(found)),
@@ -262,7 +263,7 @@ impl Inspection<'_> {
         for id in index.damaged().filter(|id| id.index > covered) {
             self.totals.lost_entries += 1;
             let what = format!("entry {id} is lost here: a peer may still have its bytes");
-            // Bypasses `say`, which reports each file and offset only once: each lost entry needs its own finding.
+            // Each lost entry needs its own finding. So do not use the method `say`, which reports each file and offset only once.
             let state = FindingState::Repairable;
             (self.on_finding)(&Finding { file: SEGMENT_DIR.to_owned(), offset: 0, what, state });
         }
@@ -272,7 +273,7 @@ impl Inspection<'_> {
         Ok(())
     }
 
-    /// Reads and checks each snapshot completely. `whole` reports later whether the node can start without a damaged one.
+    /// Reads and checks each snapshot completely. If a snapshot is damaged, the method `whole` decides later whether the node can still start.
     fn snapshots<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
         let options = SnapshotOptions { cluster, group, piece_bytes: 1, level_max: Level::MAX };
@@ -370,7 +371,7 @@ impl Inspection<'_> {
     ) -> Option<usize> {
         let here = Position { segment: segment.segment, offset: at as u64 };
         if is_last && self.closed.is_some_and(|closed| closed.end == here) {
-            // Bytes after the end of the log are reported by the check of the whole log.
+            // The log ended here at its clean shutdown. The method `whole` reports any stray bytes that follow.
             return None;
         }
         if is_last && tail::judge(segment, at, broken, self.proven).is_ok() {

@@ -33,8 +33,8 @@ pub struct Content<'a> {
     /// log holds the last entry that the snapshot covers, it keeps the entries after it; otherwise the log starts
     /// again, empty, after the snapshot.
     pub install: Option<&'a SnapshotMeta>,
-    /// New copies of damaged entries, in ascending order, with exactly their ids. The log reads these copies from now
-    /// on; nothing is truncated.
+    /// Intact copies of damaged entries, in ascending order. Each copy must have the id of the entry that it replaces. Later
+    /// reads return the copies; nothing is truncated.
     pub repaired: &'a [Entry],
     /// Entries to append. If the log already holds the index of the first one, it is truncated there.
     pub entries: &'a [Entry],
@@ -74,16 +74,16 @@ pub struct Log<D: Disk> {
     /// The segments in order; the last one is written to. Invariant: never empty.
     pub(crate) marks: VecDeque<SegmentMark>,
     pub(crate) hard_state: HardState,
-    /// The number of the last write that was written.
+    /// The number of the last write that the log has completed. The write may not be synced yet.
     written: WriteNumber,
-    /// The last entry that the newest installed snapshot covers. A write that is repeated after a full disk does not
-    /// install its snapshot again.
+    /// The last entry that the newest installed snapshot covers. It prevents a second install of that snapshot when a write is
+    /// retried after the disk was full.
     installed: Option<EntryId>,
-    /// A snapshot was renamed into place, but the disk had no space for the new segment after it.
+    /// Whether a snapshot install is incomplete: the snapshot has its final file name, but the disk had no space for the new log segment.
     install_waits: bool,
     /// Bytes written to the disk since the log was opened.
     pub(crate) written_bytes: u64,
-    /// Set after a failed write or sync, because the result of a later sync proves nothing. Never reset.
+    /// Whether a write or sync has failed. Once set, it stays set, because a later sync could succeed although data was lost.
     pub(crate) poisoned: bool,
     /// Whether anything was written since the log was opened.
     changed: bool,
@@ -154,8 +154,8 @@ impl<D: Disk> Log<D> {
             written = content.number;
         }
         match self.write_parts(contents) {
-            // One of the writes needs more space than there is. Those before it may still fit, because each segment
-            // reserves space for term and vote.
+            // The disk has no space for all writes together, so retry them one by one. The first ones may still fit, for example
+            // a vote, for which each segment reserves space.
             Err(LogError::Full { .. }) if contents.len() > 1 => {
                 let before = self.written;
                 let mut rest = contents.iter().filter(|content| content.number > before);
@@ -165,7 +165,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// The number of the last write that was written.
+    /// The number of the last write that the log has completed. The write may not be synced yet.
     pub fn written(&self) -> WriteNumber {
         self.written
     }
@@ -183,8 +183,7 @@ impl<D: Disk> Log<D> {
                 let installed = self.install(meta, content.hard_state.unwrap_or(self.hard_state));
                 self.install_waits = matches!(installed, Err(LogError::Full { .. }));
                 self.poisoned = installed.is_err() && !self.install_waits;
-                // If the log started again after the snapshot, the header of its first segment already holds the hard
-                // state.
+                // If the install replaced the whole log, the hard state is already in the header of the new segment and needs no record.
                 hard_state = hard_state.filter(|_| matches!(installed, Ok(true)));
                 installed?;
                 self.installed = Some(meta.last);
@@ -195,7 +194,7 @@ impl<D: Disk> Log<D> {
         self.write_contents(rest)
     }
 
-    /// Writes contents that install no snapshot.
+    /// Writes the entries and the hard state of `contents` to the log. The caller handles snapshot installs.
     fn write_contents(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
         let written = contents.last().map_or(self.written, |content| content.number);
         if contents.iter().all(|content| content.hard_state.is_none() && !has_entries(content)) {
@@ -241,8 +240,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Makes all writes so far durable, and returns the proof. Only the last segment can have unsynced data, because
-    /// each segment is synced before the log starts the next one.
+    /// Makes all writes so far durable. The result holds the number of the last durable write. Only the last segment needs a
+    /// sync, because each segment is synced before the log starts the next one.
     ///
     /// # Errors
     /// After any error every later call fails with [`LogError::Poisoned`].
@@ -262,9 +261,9 @@ impl<D: Disk> Log<D> {
         Ok(Durable::attest(self.written))
     }
 
-    /// Asks for a pre-zeroed file for the next segment ([`Spare::prepare`]): returns its length, once, when the current
-    /// segment is half full. If no file is ready in time, the log allocates one itself. With large batches pre-zeroing
-    /// does not pay, so the result is `None`.
+    /// Returns a length if the caller should now prepare a pre-zeroed file for the next segment ([`Spare::prepare`]). That
+    /// happens once for each segment, when it is half full, and only if batches are small. If no file is ready in time, the log
+    /// allocates one itself.
     pub fn wants_spare(&mut self) -> Option<u64> {
         let batches = self.next_batch - self.first_batch;
         let is_due = self.end.offset >= self.segment_len / 2
@@ -293,7 +292,8 @@ impl<D: Disk> Log<D> {
     pub fn close(mut self) -> Result<(), LogError> {
         self.sync()?;
         if self.install_waits {
-            // A snapshot install is incomplete. The next start completes it and so moves the end of the log: do not record the end.
+            // Do not write the file CLOSED while a snapshot install is incomplete. The next start completes the install, and the
+            // recorded end of the log would then be wrong.
             return Ok(());
         }
         let LogOptions { cluster, group, .. } = self.options;
@@ -329,8 +329,8 @@ impl<D: Disk> Log<D> {
         self.index.last()
     }
 
-    /// Where to read the entries `from..=through`, up to about `bytes_max` bytes but at least one entry; `None` if
-    /// `from` is not in the log. Another thread may carry out the plan while this log continues to write.
+    /// Plans a read of the entries `from..=through`, up to about `bytes_max` bytes but at least one entry. `None` if `from` is
+    /// damaged or not in the log. Another thread may carry out the plan while this log continues to write.
     pub fn plan(&self, from: Index, through: Index, bytes_max: usize) -> Option<ReadPlan> {
         let extents = self.index.extents(from, through, EXTENTS_MAX);
         if extents.is_empty() {
@@ -457,7 +457,7 @@ fn has_entries(content: &Content<'_>) -> bool {
 /// space for hard state.
 fn reserve_bytes(segment_len: u64) -> u64 {
     let sector = SECTOR as u64;
-    // A vote is a batch of two sectors. So a segment of 8 KiB or more has space for at least one vote.
+    // Writing a vote takes two sectors (1 KiB). An eighth of a segment is enough for that if the segment has at least 8 KiB.
     sector + (segment_len / 8).min(HARD_STATE_RESERVE_BYTES) / sector * sector
 }
 

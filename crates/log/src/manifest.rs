@@ -7,8 +7,8 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::small_file;
 
-/// The file LOG. It is created when the first entry is durable. So a start notices if the log has disappeared, and
-/// does not create a new one: a node that had forgotten its votes and entries could help to elect a second leader.
+/// The content of the file LOG, which records that a log exists and where it begins. If the segments are lost, this file prevents
+/// a start with an empty log. A node that has forgotten its votes and entries could help to elect a second leader.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Manifest {
     pub(crate) cluster: ClusterId,

@@ -17,8 +17,7 @@ pub(crate) struct Meeting {
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// Whether the snapshot came from a peer and a crash interrupted its install.
     pub(crate) unfinished: bool,
-    /// Set if the log is compacted and no usable snapshot is left: the last entry that the lost snapshot is known to
-    /// have covered.
+    /// The last entry that a lost snapshot is known to have covered. `None` unless the log is compacted and no usable snapshot is left.
     pub(crate) lost: Option<EntryId>,
     /// Snapshots that cannot be used: damaged, or they end before the log begins.
     aside: Vec<(EntryId, Origin)>,
@@ -110,7 +109,7 @@ pub(crate) fn remove_aside<D: Disk>(disk: &D, newest: EntryId) -> Result<(), Log
     Ok(())
 }
 
-/// The metadata of the snapshot, after all of it was read and checked.
+/// Reads and checks a whole snapshot, and returns its metadata.
 fn whole<D: Disk + Clone>(
     disk: &D,
     options: &SnapshotOptions,
@@ -123,8 +122,8 @@ fn whole<D: Disk + Clone>(
     Ok(meta)
 }
 
-/// D18: the log must hold the last entry of each snapshot that this node took, even if the snapshot is damaged: the
-/// entry is in its file name.
+/// Checks that the log holds or has compacted `last`, the last entry of a snapshot that this node took (case D18). This also
+/// works for a damaged snapshot, because `last` comes from the file name.
 fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
     if last.index < index.base().index || holds(index, last) {
         return Ok(());

@@ -40,8 +40,8 @@ pub struct LogOptions {
     /// The length of a new segment file in bytes: a multiple of 512, at least 4,096. A larger batch gets a segment of
     /// its own size.
     pub segment_bytes: u64,
-    /// How many bytes of the newest entries recovery passes to the core, counted by their commands. The last entry is
-    /// always passed, unless it is damaged.
+    /// Recovery returns the newest entries for the Raft core to keep in memory. This is the limit for their size, in bytes. The
+    /// last entry is always returned, unless it is damaged.
     pub window_bytes_max: usize,
     /// The members of a new cluster, written as the first entry of a new log. `None` for a node that joins an
     /// existing cluster. Ignored if the log exists.
@@ -120,14 +120,14 @@ pub(crate) fn open<D: Disk + Clone>(
         let what = "the log does not hold what the newest snapshot covers, but the node was stopped in order";
         return Err(LogError::corrupt(SEGMENT_DIR, 0, what));
     }
-    // From here on files change: every error that refuses the log was returned above.
+    // All checks that can refuse the log have passed. Only the code below changes files.
     if let Some(through) = examined.damaged_through {
         proven.keep(disk, through)?;
     }
     meeting.put_aside(disk)?;
     if meeting.snapshot.is_some() {
-        // The name of the snapshot may exist without being durable, after a sync of the folder that failed or was
-        // interrupted. It must be durable before older snapshots are removed.
+        // Sync the snapshot folder, because its last sync may have failed or been interrupted. The file name of the chosen
+        // snapshot must be durable before older snapshots are removed.
         let synced = disk.sync_dir(SNAPSHOT_DIR);
         synced.map_err(|error| LogError::io("cannot sync", SNAPSHOT_DIR, error))?;
     }
@@ -209,9 +209,9 @@ fn finish_install<D: Disk>(
     Ok((file, examined))
 }
 
-/// Creates the first segment of a log that begins after a snapshot, and names it in the file LOG. The header says
-/// that no segment precedes it. If a crash comes before LOG names the segment, the next start removes it. Returns the
-/// file and the length of the segment.
+/// Starts an empty log after a snapshot: creates a segment without a predecessor, then records it in the file LOG as the first
+/// segment. After a crash between the two steps, the next start removes the segment. Returns the file and the length of the
+/// segment.
 pub(crate) fn begin_anew<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -267,8 +267,8 @@ pub(crate) fn list_segments<D: Disk>(disk: &D, manifest: Option<&Manifest>) -> R
     Ok(segments)
 }
 
-/// Whether the segment was created to begin a log after a received snapshot. If it is not the first one, a crash came
-/// before the file LOG named it, so it is empty. A damaged header is reported when the segment is examined.
+/// Whether the header of the segment says that it has no predecessor, because a snapshot install created it. Used to find the
+/// empty segment that an interrupted install left behind. Returns false for a damaged header, which recovery reports later.
 fn follows_nothing<D: Disk>(disk: &D, segment: u64) -> Result<bool, LogError> {
     let name = segment_name(segment);
     let bytes = disk.open(&name).and_then(|file| read_chunk(disk, &file, 0, SECTOR));
@@ -307,7 +307,7 @@ fn first_header(options: &LogOptions) -> SegmentHeader {
     }
 }
 
-/// Writes the first entry of a new cluster, which all initial members share, durably.
+/// Durably writes the first entry of a new cluster. This entry is the same on all initial members.
 fn write_bootstrap<D: Disk>(
     disk: &D,
     file: &D::File,
@@ -336,8 +336,8 @@ fn write_bootstrap<D: Disk>(
     disk.sync(file).map_err(failed)
 }
 
-/// The state from which the core starts. Damaged entries that the snapshot covers are not needed: the log begins
-/// after them.
+/// Builds the state from which the Raft core starts. If the snapshot covers damaged entries, the log is compacted through the
+/// last of them, so they need no repair.
 fn stored(examined: &mut Examined, meeting: Meeting) -> Stored {
     let Meeting { snapshot, lost, .. } = meeting;
     let covered = snapshot.as_ref().map_or(Index(0), |meta| meta.last.index);

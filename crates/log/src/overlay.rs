@@ -1,5 +1,5 @@
-//! A disk that keeps all changes in memory. With it a folder is opened and repaired as by a start, while the files
-//! stay unchanged: to inspect data that must not be modified, and to read a log with a torn tail.
+//! A copy-on-write disk that keeps all changes in memory. It lets normal recovery run on a data folder while the real files stay
+//! unchanged. Used to inspect data that must not be modified, and to read a log with a torn tail.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub struct Overlay<D: Disk> {
 
 /// The changes that an `Overlay` keeps in memory.
 struct Layer<F> {
-    /// The files that were opened, created, renamed or removed here, by name; `None` for a removed name.
+    /// The files that were opened, created, renamed or removed through the overlay, by name; `None` for a removed name.
     files: BTreeMap<String, Option<Rc<Sheet<F>>>>,
     /// The folders that were created.
     folders: BTreeSet<String>,
@@ -43,7 +43,7 @@ pub struct OverlayFile<F>(OverlayHandle<F>);
 
 enum OverlayHandle<F> {
     Sheet(Rc<Sheet<F>>),
-    /// Closing the file releases the lock.
+    /// A locked file of the underlying disk. Closing the file releases the lock.
     Lock(F),
 }
 
@@ -60,7 +60,7 @@ impl<D: Disk> Overlay<D> {
         Overlay { below, layer: Rc::new(RefCell::new(layer)) }
     }
 
-    /// The file with this name.
+    /// Returns the overlay's view of the file `name`. Opens the file on the underlying disk at the first use.
     fn sheet(&self, name: &str) -> io::Result<Rc<Sheet<D::File>>> {
         if let Some(known) = self.layer.borrow().files.get(name) {
             return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());

@@ -91,7 +91,7 @@ struct Segment<'a, D: Disk> {
     /// The offset of `chunk` in the file.
     chunk_at: u64,
     chunk: Bytes,
-    /// The size of the next chunk in bytes.
+    /// How many bytes the next read from the segment file requests.
     chunk_bytes: usize,
 }
 
@@ -119,7 +119,7 @@ impl<'a, D: Disk> Segment<'a, D> {
         })
     }
 
-    /// The record at `offset`, with ranges relative to the chunk; `None` if the rest of the sector is empty.
+    /// Reads the record at the file offset `offset`; `None` if the rest of the sector is empty. Positions in the result refer to `self.chunk`.
     fn record_at(&mut self, offset: u64) -> Result<Option<Record>, LogError> {
         let mut at = offset.checked_sub(self.chunk_at).and_then(|at| usize::try_from(at).ok());
         let mut needed = 0;
@@ -128,8 +128,8 @@ impl<'a, D: Disk> Segment<'a, D> {
                 match record::look(&self.chunk, at, self.seed, self.chunk_at) {
                     FoundRecord::Record(record) => return Ok(Some(record)),
                     FoundRecord::Nothing if !offset.is_multiple_of(SECTOR as u64) => return Ok(None),
-                    // The chunk ends too early: the first read gives the length of the record, the second one the
-                    // whole record.
+                    // The buffer holds only a part of the record, so read more. That may take two reads: one for the length, one
+                    // for the whole record.
                     FoundRecord::CutOff(more) if more > needed && offset + more as u64 <= self.len => {
                         needed = more
                     }
@@ -167,7 +167,7 @@ struct Taken {
 }
 
 impl Taken {
-    /// Takes the entry unless the limit is reached. The first entry is always taken.
+    /// Adds `entry` to the result of the read, or returns false if the result would exceed `bytes_max`. The first entry is always added.
     fn take(&mut self, entry: Entry, bytes_max: usize) -> bool {
         self.bytes += entry_bytes(&entry.payload);
         if self.bytes > bytes_max && !self.entries.is_empty() {
@@ -178,8 +178,7 @@ impl Taken {
     }
 }
 
-/// Decodes the entry of a record, repaired or not; `None` if the record holds no entry. A command stays a slice of
-/// `body`.
+/// Decodes the entry in a record (an original or a repaired copy); `None` if the record holds no entry. The bytes of a command are not copied.
 pub(crate) fn entry_of(head: &Head, mut body: Bytes) -> Result<Option<Entry>, String> {
     let payload = match head.kind {
         RecordKind::Noop | RecordKind::RepairedNoop if body.is_empty() => Payload::Noop,

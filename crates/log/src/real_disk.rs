@@ -135,8 +135,7 @@ impl Disk for RealDisk {
         for entry in std::fs::read_dir(self.path(name))? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
-                // This program creates only names in UTF-8. The lossy form of another name matches none of them, so
-                // the file is never opened.
+                // The lossy conversion is harmless. Quorate creates only UTF-8 names, so a file with any other name is foreign and is never opened.
                 names.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
@@ -171,8 +170,8 @@ fn names_to_sync(path: &Path) -> Vec<&Path> {
     std::iter::once(path).chain(above).collect()
 }
 
-/// Makes the name of the folder durable. If this user may not read the parent folder, this node did not create the
-/// folder, and no sync is needed.
+/// Syncs the parent of the folder `path`, so that the folder survives a crash. Skips the sync if permission to open the parent is
+/// denied: the node then assumes that it did not create the folder itself.
 fn sync_parent(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
     let Some(parent) = path.parent() else { return Ok(()) };

@@ -47,11 +47,11 @@ pub(crate) enum RecordKind {
     Footer = 6,
     /// The seal: the sector that ends a segment. It names the next segment.
     Seal = 7,
-    /// A copy of a no-op entry whose first record is damaged.
+    /// A new copy of a no-op entry, written because the original record is damaged.
     RepairedNoop = 8,
-    /// A copy of a command entry whose first record is damaged.
+    /// A new copy of a command entry, written because the original record is damaged.
     RepairedCommand = 9,
-    /// A copy of a membership entry whose first record is damaged.
+    /// A new copy of a membership entry, written because the original record is damaged.
     RepairedMembership = 10,
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// The header of a record without an entry.
+    /// Creates the header for a record that holds no log entry, such as a hard state or a footer.
     pub(crate) fn plain(kind: RecordKind, group: GroupId) -> Head {
         Head { kind, group, term: 0, index: 0, timestamp_ms: 0, uptime_ms: 0 }
     }
@@ -108,9 +108,9 @@ impl Head {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Record {
     pub(crate) head: Head,
-    /// The range of the body in the given bytes.
+    /// The position of the record's body in the buffer from which the record was decoded.
     pub(crate) body: std::ops::Range<usize>,
-    /// The offset in the given bytes at which the next record may begin.
+    /// The offset at which the next record may begin, in the buffer from which this record was decoded.
     pub(crate) next: usize,
 }
 
@@ -196,8 +196,8 @@ pub(crate) fn look(bytes: &[u8], at: usize, seed: Seed, base: u64) -> FoundRecor
     })
 }
 
-/// A quick test whether a record of this group may begin here. It is used to search for the next record after a
-/// damaged one; only [`look`] checks the record.
+/// A quick test whether `bytes` begins like a record header of the Raft group `group`. It is used to search for the next record
+/// after a damaged one; only [`look`] verifies the checksum.
 pub(crate) fn may_begin(bytes: &[u8], group: GroupId) -> bool {
     let Some(head) = bytes.first_chunk::<16>() else { return false };
     RecordKind::of(head[8]).is_some() && head[9..12] == [0; 3] && head[12..] == group.0.to_le_bytes()

@@ -33,7 +33,7 @@ pub(crate) struct Expected {
     /// The end of the log at the last clean shutdown, from the file CLOSED.
     pub(crate) closed: Option<Closing>,
     pub(crate) proven: Proven,
-    /// Whether to accept a log that lacks the bytes of entries whose ids are known.
+    /// Whether to accept a log with damaged entries, provided that their ids (term and index) are still known.
     pub(crate) damage_kept: bool,
 }
 
@@ -46,12 +46,11 @@ pub(crate) struct Examined {
     pub(crate) end: Position,
     /// Where the last damaged batch of the last segment ends, if there is one.
     pub(crate) damaged_through: Option<Position>,
-    /// The batches at the end that no later batch confirms as durable: their offset in the last segment, and their
-    /// bytes.
+    /// The last batches of the log, which may not have been synced: their offset in the last segment, and their bytes. `repair` writes them again.
     unproven: (u64, Vec<u8>),
     /// The sectors of the torn tail.
     cut: Vec<Range<usize>>,
-    /// The position for the seal (end marker) of the previous segment, which `repair` writes again. Set if the last segment is empty.
+    /// Where `repair` writes the seal (end marker) of the second-to-last segment again. Set only if the last segment is empty.
     seal: Option<Position>,
 }
 
@@ -67,15 +66,15 @@ pub(crate) struct Replay {
     pub(crate) marks: VecDeque<SegmentMark>,
     /// The number of batches that were read.
     pub(crate) batches: u64,
-    /// The last position that a batch confirms as durable.
+    /// Each batch records how far the log was durable when the batch was written. This is the highest of these positions so far.
     durable: Position,
     expected: Expected,
-    /// The damaged batches.
+    /// The damaged batches found so far. They are searched later for a misdirected write.
     suspects: Vec<Suspect>,
     window: RecentEntries,
 }
 
-/// The newest entries. A damaged entry keeps an empty slot.
+/// The newest entries that recovery has read, up to a limit in bytes. A damaged entry is stored as `None`.
 struct RecentEntries {
     bytes_max: usize,
     bytes: usize,
@@ -94,8 +93,7 @@ pub(crate) fn examine<D: Disk>(disk: &D, expected: Expected, segments: &[u64]) -
     let mut replay = Replay::new(expected);
     let mut before: Option<Position> = None;
     let mut before_sealed = true;
-    // One buffer for all segments: a segment is large, and the system would clear newly allocated memory for each
-    // one.
+    // All segments share one buffer. With a new buffer for each segment, the operating system would have to zero a lot of memory each time.
     let mut buffer = Vec::new();
     for (place, segment) in segments.iter().enumerate() {
         let file = segment_name(*segment);
@@ -173,7 +171,7 @@ pub(crate) fn repair<D: Disk>(
 }
 
 impl Examined {
-    /// The end of the log, in the form of the file CLOSED.
+    /// Describes where the recovered log ends, for a comparison with the file CLOSED of the last clean shutdown.
     pub(crate) fn closing(&self, expected: Expected) -> Closing {
         Closing {
             cluster: expected.cluster,
@@ -186,7 +184,7 @@ impl Examined {
         }
     }
 
-    /// Takes the newest entries: as many as fit into the window, and at least the last one, unless it is damaged.
+    /// Takes the newest entries that recovery kept in memory. If some of them are damaged, returns only the entries after the last damaged one.
     pub(crate) fn take_tail(&mut self) -> Vec<Entry> {
         let window = &mut self.replay.window;
         window.bytes = 0;
@@ -221,8 +219,8 @@ impl Replay {
     /// Checks that the header of a segment matches the log that was read before it (case D9). The check fails for an
     /// older copy of a segment and for a segment of another log.
     ///
-    /// In the first segment of a compacted log only the previous entry can be checked. The batch number and the hard
-    /// state are taken from its header.
+    /// If compaction has removed all earlier segments, only `header.previous` can be checked. The batch number and the hard state
+    /// are then taken from the header.
     fn check_follows(
         &mut self,
         file: &str,
@@ -268,7 +266,7 @@ impl Replay {
                     }
                     return Ok(SegmentEnd { at, sealed: true, cut: Vec::new() });
                 }
-                // D6: a segment is created only after the one before it is durable. A crash can leave the older one without its seal (end marker).
+                // Case D6: a segment gets its seal (end marker) only after the next segment was created. A crash in between leaves it without a seal.
                 Scanned::BrokenBatch(broken)
                     if !is_last && broken.case == Case::NoStart && is_zero(&segment.bytes[at..]) =>
                 {
@@ -299,8 +297,8 @@ impl Replay {
         }
     }
 
-    /// The non-empty sectors after `at`, if the log ended at `at` at a clean shutdown and no batch follows. The log
-    /// never wrote these sectors, so recovery may overwrite them with zeros.
+    /// Finds stray data after the end of a cleanly closed log: returns the non-empty sectors from `at` on, which recovery may
+    /// overwrite with zeros. `None` if damage is not accepted, if the log was not closed at `at`, or if a batch follows.
     fn behind_the_end(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
         let here = Position { segment: segment.segment, offset: at as u64 };
         if !self.expected.damage_kept || self.expected.closed.is_none_or(|closed| closed.end != here) {
@@ -340,7 +338,7 @@ impl Replay {
         for (place, what) in &batch.flaws {
             self.note(segment, *place, what.clone());
         }
-        // The entries are slices of this copy, so they keep only their batch in memory and not the whole segment.
+        // Copy the batch out of the segment buffer. Entries are slices of the copy, so they do not keep the whole segment in memory.
         let bytes = Bytes::copy_from_slice(&segment.bytes[at..batch.end - SECTOR]);
         for item in &batch.items {
             match item {
@@ -401,7 +399,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Prepares the log for an entry: entries with this index or a higher one are truncated.
+    /// Truncates the recovered log before the entry `id` is appended: removes all entries from `id.index` on.
     fn cut_for(&mut self, segment: &SegmentBytes<'_>, at: usize, id: EntryId) -> Result<(), LogError> {
         if let Some(why) = self.index.refuses(id) {
             return Err(segment.damage(at, why)); // D8
@@ -446,7 +444,8 @@ impl RecentEntries {
         self.shrink();
     }
 
-    /// Puts a repaired entry into its empty slot, if that slot is still kept. `behind` is the number of newer entries.
+    /// Replaces the placeholder of a damaged entry by the repaired `entry`, if the placeholder is still in memory. `behind` is
+    /// the number of entries after it in the log.
     fn fill(&mut self, behind: u64, entry: Entry) {
         let len = self.entries.len();
         let at = usize::try_from(behind).ok().and_then(|behind| len.checked_sub(1 + behind));

@@ -9,8 +9,7 @@ use crate::record::{self, FoundRecord, HEAD_LEN, RecordKind, SECTOR, is_zero};
 use crate::scan::{Batch, BrokenBatch, Case, Item, SegmentBytes};
 
 impl SegmentBytes<'_> {
-    /// The readable part of the batch at `at`, which is `broken`; `None` if its end or the ids of its entries are
-    /// unknown.
+    /// Returns the readable part of the damaged batch at offset `at`. `None` if the end of the batch or the ids of its entries cannot be determined.
     pub(crate) fn salvage(&self, at: usize, broken: &BrokenBatch) -> Option<Batch> {
         assert!(at.is_multiple_of(SECTOR), "a batch begins with a sector");
         let mut batch = match broken.case {
@@ -34,7 +33,7 @@ impl SegmentBytes<'_> {
         self.batch_head_at(at, at).filter(|(kind, _)| *kind == RecordKind::Start).map(|(_, head)| head)
     }
 
-    /// The footer of the batch at `at`, whose start record is lost. The next footer in the segment must belong to it.
+    /// Searches for the footer of the batch at `at`, whose start record is lost. `None` unless the next footer in the segment belongs to that batch.
     fn footer_of(&self, at: usize) -> Option<(usize, Footer)> {
         let mut footer_at = at + SECTOR;
         while footer_at < self.bytes.len() {
@@ -121,14 +120,15 @@ impl Walk<'_, '_> {
         self.lose_up_to(self.ids.len());
     }
 
-    /// Whether the search for the next record tries this offset.
+    /// Whether to try to decode a record at offset `place`: the bytes look like a record header, and the search is still within its cost limit.
     fn may_look(&self, place: usize) -> bool {
         let bytes = &self.segment.bytes[place..self.records_end];
         let looks_max = LOOKS_MAX * (self.segment.bytes.len() + SECTOR);
         self.looked_bytes < looks_max && record::may_begin(bytes, self.segment.group)
     }
 
-    /// Takes the record at `place` if it belongs to the batch, and returns the offset of the next one.
+    /// Adds the record at offset `place` to the salvaged batch, if the record is intact and belongs to the batch. Returns the
+    /// offset of the next record.
     fn take(&mut self, place: usize) -> Option<usize> {
         let body = &self.segment.bytes[..self.records_end];
         let len = u32::from_le_bytes(body.get(place + 4..place + 8)?.try_into().ok()?) as usize;
@@ -179,6 +179,6 @@ fn ids_of(runs: &[Run], head: BatchHead) -> Option<Vec<EntryId>> {
     (fits && in_range).then(|| runs.iter().flat_map(of).collect())
 }
 
-/// The search for the next record after a damaged one checksums at most this many times the size of the segment.
-/// Without a bound, bytes that look like many record headers would make the search very slow.
+/// Limits the search for intact records in a damaged batch: the number of bytes to checksum, as a multiple of the segment size.
+/// Without a limit, data that looks like many record headers would make the search very slow.
 const LOOKS_MAX: usize = 8;

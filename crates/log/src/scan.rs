@@ -26,7 +26,7 @@ pub(crate) enum Scanned {
     Batch(Batch),
     /// The seal that ends the segment, with the number of the next segment.
     Seal(u64),
-    /// No intact batch.
+    /// Neither an intact batch nor a seal (end marker of the segment) begins at the scanned offset.
     BrokenBatch(BrokenBatch),
 }
 
@@ -35,7 +35,8 @@ pub(crate) enum Scanned {
 pub(crate) struct Batch {
     pub(crate) head: BatchHead,
     pub(crate) runs: Vec<Run>,
-    /// Term and vote at the end of the batch, from the footer; `None` if the footer is lost. In that case all records are intact.
+    /// Term and vote at the end of the batch, from the footer. `None` if the footer is lost; such a batch is accepted only if all
+    /// its records are intact.
     pub(crate) hard_state: Option<HardState>,
     /// The records of the batch in order, without the start record, and with markers for damaged records.
     pub(crate) items: Vec<Item>,
@@ -59,7 +60,7 @@ pub(crate) enum Item {
     Gap,
 }
 
-/// Why there is no intact batch.
+/// The reason why no intact batch could be read at an offset of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BrokenBatch {
     pub(crate) case: Case,
@@ -149,8 +150,9 @@ impl SegmentBytes<'_> {
         }
     }
 
-    /// Decodes the start record or the footer in the sector at `at`, if it is intact. The checksum is verified for the
-    /// offset `as_if_at`, so that a caller can recognise a misdirected write.
+    /// Decodes the start record or the footer of a batch from the sector at `at`, if it is intact. A checksum covers the offset
+    /// of its record, and is verified as if the sector were at `as_if_at`. So a caller can recognise a sector that was written to
+    /// the wrong offset.
     pub(crate) fn batch_head_at(&self, at: usize, as_if_at: usize) -> Option<(RecordKind, BatchHead)> {
         let sector = self.sector(at)?;
         let FoundRecord::Record(record) = record::look(sector, 0, self.seed, as_if_at as u64) else {
@@ -210,7 +212,7 @@ impl SegmentBytes<'_> {
         }
     }
 
-    /// The records between start and footer. They must be exactly those that the footer names.
+    /// Reads the records between the start record and the footer of a batch. Fails unless they match the footer exactly.
     fn records(&self, at: usize, footer_at: usize, footer: &Footer) -> Result<Vec<Item>, BrokenBatch> {
         let broken = |place, what: &str| {
             let lost = zero_sectors(&self.bytes[at..footer_at]) > footer.zero_sectors;
@@ -274,7 +276,7 @@ impl SegmentBytes<'_> {
     }
 }
 
-/// Extends the last run if `id` directly follows it in the same term, else begins a new run. The writer does the same.
+/// Adds `id` to `runs`, the ranges of consecutive entries of one term: extends the last range if possible, else begins a new one.
 fn count_run(runs: &mut Vec<Run>, id: EntryId) {
     match runs.last_mut() {
         Some(run)

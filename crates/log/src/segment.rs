@@ -38,8 +38,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) len: u64,
     /// Where the last batch of the previous segment ends; 0 in the first segment.
     pub(crate) previous_end: u64,
-    /// The last entry of the log when the segment was created: the first entry of the segment has at most the next
-    /// index.
+    /// The last entry of the log when the segment was created. The first entry in the segment has the next index, or a lower one after a truncation.
     pub(crate) previous: EntryId,
     /// The number of the first batch in the segment.
     pub(crate) batch: u64,
@@ -47,7 +46,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) hard_state: HardState,
 }
 
-/// The facts about a segment that are known without reading it.
+/// The summary of a segment that the log keeps in memory. Compaction uses it to decide which segments to remove.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentMark {
     pub(crate) segment: u64,
@@ -65,7 +64,7 @@ impl SegmentMark {
 }
 
 impl SegmentHeader {
-    /// Encodes the sector.
+    /// Encodes the segment header as one sector.
     pub(crate) fn encode(&self) -> [u8; SECTOR] {
         let mut sector = [0; SECTOR];
         let mut out = &mut sector[..];
@@ -214,7 +213,7 @@ pub(crate) const SEGMENT_BYTES_MIN: u64 = 4096;
 pub(crate) const SEGMENT_BYTES_MAX: usize = 1 << 30;
 /// The folder of the segments.
 pub(crate) const SEGMENT_DIR: &str = "wal";
-/// The suffix of a file that is not complete.
+/// The file name suffix of a temporary file that is still being written.
 pub(crate) const BESIDE: &str = ".tmp";
 /// The format version of segments and small files: this program writes it, and reads no newer one.
 pub(crate) const FORMAT_VERSION: u32 = 0;

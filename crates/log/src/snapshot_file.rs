@@ -42,9 +42,9 @@ pub struct SnapshotOptions {
 /// The origin of a snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Origin {
-    /// This node took the snapshot from its own state. So its log held all covered entries.
+    /// This node took the snapshot from its own state. So its log held all entries that the snapshot covers.
     Taken,
-    /// The snapshot came from a peer. Until its install is complete, the log may lack covered entries.
+    /// The snapshot came from a peer. Until the snapshot is installed, the log may lack entries that the snapshot covers.
     Received,
 }
 
@@ -153,12 +153,12 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         self.cluster
     }
 
-    /// The identity of the snapshot: equal names mean equal bytes.
+    /// The name that identifies the content of the snapshot: two snapshots with the same name have the same bytes.
     pub fn name(&self) -> SnapshotName {
         self.header.name()
     }
 
-    /// The number of pieces, including the header.
+    /// The number of pieces in which the snapshot is stored and sent. The header counts as one piece.
     pub fn pieces(&self) -> u64 {
         1 + self.header.pieces()
     }
@@ -237,7 +237,7 @@ impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
 }
 
 impl Header {
-    /// The number of pieces that hold the state.
+    /// The number of pieces into which the snapshot's state is split. The header is not counted.
     pub(crate) fn pieces(&self) -> u64 {
         self.content_bytes.div_ceil(u64::from(self.piece_bytes))
     }
@@ -250,7 +250,7 @@ impl Header {
         SnapshotName { last: self.meta.last, bytes: self.file_bytes(), check: self.check }
     }
 
-    /// The offset and the length of a piece, its own length field and checksum included.
+    /// The file offset and the length of piece `number` of the snapshot. The length includes the piece's length field and checksum.
     pub(crate) fn place(&self, number: u64) -> Option<(u64, usize)> {
         if number == 0 {
             return Some((0, self.header_len as usize));
@@ -266,7 +266,7 @@ impl Header {
         Some((offset, PIECE_HEAD_BYTES + len))
     }
 
-    /// The payload of a piece of the snapshot; `None` if its length or its checksum is wrong.
+    /// Checks one piece of the snapshot and returns its payload; `None` if the length or the checksum of the piece is wrong.
     pub(crate) fn check_piece(&self, cluster: ClusterId, number: u64, piece: &Bytes) -> Option<Bytes> {
         let (_, len) = self.place(number)?;
         if piece.len() != len || number == 0 {
@@ -299,7 +299,7 @@ impl Header {
         out.freeze()
     }
 
-    /// Decodes a header from a peer or from the file `name`.
+    /// Decodes and checks a snapshot header that was received from a peer or read from a file. `name` is the file name for errors.
     pub(crate) fn decode(name: &str, bytes: &Bytes, options: &SnapshotOptions) -> Result<Header, LogError> {
         let damage = |what: &str| LogError::corrupt(name, 0, what);
         if bytes.len() < HEADER_FIXED_BYTES + 4 || !bytes.starts_with(MAGIC) {
@@ -374,7 +374,7 @@ pub(crate) fn header_len(meta: &SnapshotMeta) -> u32 {
     u32::try_from(len).expect("the bound fits 32 bits")
 }
 
-/// The checksum of a piece of the state.
+/// Computes the checksum of one piece of a snapshot.
 pub(crate) fn piece_check(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
     let words = [last.term.0, last.index.0, number].map(u64::to_le_bytes);
     let seed = crc32c::crc32c_append(crc32c::crc32c(&cluster.0), words.as_flattened());
@@ -386,7 +386,7 @@ pub(crate) fn chain(check: u32, piece: &[u8]) -> u32 {
     crc32c::crc32c_append(check, &piece[..PIECE_HEAD_BYTES])
 }
 
-/// The existing snapshots, the newest last. If two end with the same entry, the one from a peer comes last.
+/// Lists the snapshots on the disk, the newest last. If two end with the same entry, the snapshot that was received from a peer comes last.
 pub(crate) fn list<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
     let names = disk.list(SNAPSHOT_DIR).map_err(|error| LogError::io("cannot list", SNAPSHOT_DIR, error))?;
     let mut found: Vec<(EntryId, Origin)> = names.iter().filter_map(|name| parse_name(name)).collect();
@@ -417,13 +417,13 @@ pub(crate) fn parse_name(name: &str) -> Option<(EntryId, Origin)> {
 
 /// The folder of the snapshots.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
-/// The longest piece in bytes: it must fit into one frame.
+/// The maximum length of one piece of a snapshot, in bytes. A piece must fit into one network frame.
 pub const PIECE_BYTES_MAX: usize = 4 << 20;
-/// The length field and the checksum of a piece, in bytes.
+/// The size of the prefix of each snapshot piece, in bytes: a length field and a checksum.
 pub(crate) const PIECE_HEAD_BYTES: usize = 8;
 /// The longest header of a snapshot, in bytes.
 pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
-/// The longest state in bytes, so that sums of lengths never overflow.
+/// The maximum size of the state in a snapshot, in bytes. The limit prevents an overflow when file offsets are computed.
 const CONTENT_BYTES_MAX: u64 = 1 << 60;
 const HEADER_FIXED_BYTES: usize = 56;
 /// The offset of the cluster id in the header.

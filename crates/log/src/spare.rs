@@ -28,7 +28,7 @@ impl<F> Spare<F> {
     pub fn prepare<D: Disk<File = F>>(disk: &D, len: u64) -> Result<Spare<F>, LogError> {
         let file = reserve(disk, SPARE_FILE, len)?;
         if let Err(error) = write_zeros(disk, &file, len) {
-            // Some file systems reserve no space for a later write. Then the disk may turn out to be full here.
+            // The disk can be full although the file was preallocated: some file systems do not really reserve the space.
             let _ = disk.remove(SPARE_FILE);
             return Err(LogError::of_growing("cannot write", SPARE_FILE, error));
         }
@@ -42,7 +42,7 @@ fn write_zeros<D: Disk>(disk: &D, file: &D::File, len: u64) -> io::Result<()> {
     while offset < len {
         let portion = usize::try_from(len - offset).map_or(PORTION_BYTES, |rest| rest.min(PORTION_BYTES));
         disk.write_at(file, &zeros[..portion], offset)?;
-        // A sync of the whole file at once would delay the syncs of the log.
+        // Sync the zeros in small portions. One large sync at the end would delay the syncs of the log.
         disk.sync(file)?;
         offset += portion as u64;
     }
@@ -58,7 +58,7 @@ pub(crate) enum NextFile<F> {
     Asked,
     /// The file is ready to become the next segment.
     Ready(Spare<F>),
-    /// The disk had no space for the file. The log asks again in the next segment.
+    /// The disk had no space for the pre-zeroed file. The log asks for one again after it has moved on to the next segment.
     Refused,
 }
 

@@ -108,7 +108,8 @@ pub(crate) fn judge(
     Ok(cut)
 }
 
-/// Whether the sector at `at` is a misdirected write: the start or the footer of the batch that belongs at `end` (case D12).
+/// Whether the sector at offset `at` is a misdirected write (case D12): it holds the start record or the footer of the batch that
+/// should begin at offset `end`.
 fn stands_elsewhere(segment: &SegmentBytes<'_>, at: usize, end: usize, broken: &BrokenBatch) -> bool {
     let is = |wanted: RecordKind, place: usize| {
         at != place && segment.batch_head_at(at, place).is_some_and(|(kind, _)| kind == wanted)
@@ -123,8 +124,8 @@ pub(crate) struct Suspect {
     pub(crate) bytes: Bytes,
 }
 
-/// Fails if a damaged batch was overwritten by a misdirected write of the batch that belongs at `end` in the last
-/// segment (case D12).
+/// Searches the damaged batches `suspects` for a misdirected write (case D12). Fails if one of them holds the start record of the
+/// batch that should begin at offset `end` of the last segment.
 pub(crate) fn refuse_misplaced(
     segment: &SegmentBytes<'_>,
     end: usize,

@@ -16,7 +16,7 @@ use crate::instance::Instance;
 pub(crate) struct Agenda {
     /// The instances with a deadline.
     due: BTreeSet<Due>,
-    /// The instances in each state by the time at which they entered it, by machine, version and state.
+    /// For each (machine, version, state): its instances, sorted by the time at which they entered the state.
     aged: BTreeMap<(Arc<str>, u64, StateId), BTreeSet<Aged>>,
     /// For states with `limit.per`: the number of instances, by machine, state and value of the `per` field.
     crowds: BTreeMap<(Arc<str>, String, Data), u64>,
@@ -24,9 +24,9 @@ pub(crate) struct Agenda {
     pub(crate) bytes: u64,
 }
 
-/// The time at which an instance entered its state, and its id.
+/// An entry of the index by age: (time at which the instance entered its state, instance id).
 pub(crate) type Aged = (u64, Arc<str>);
-/// The deadline of an instance, its id and its machine.
+/// An entry of the index of timeouts: (deadline, instance id, machine name).
 pub(crate) type Due = (u64, Arc<str>, Arc<str>);
 
 impl Agenda {

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// Any JSON object.
+/// A deserialization target that accepts any JSON object and discards its content.
 pub(crate) struct AnyObject;
 
 impl<'de> Deserialize<'de> for AnyObject {
@@ -27,7 +27,7 @@ impl<'de> Visitor<'de> for AnyObject {
     }
 }
 
-/// Any JSON value.
+/// A deserialization target that accepts any JSON value and discards it.
 struct AnyValue;
 
 impl<'de> Deserialize<'de> for AnyValue {

@@ -25,7 +25,7 @@ pub(crate) fn canonical(value: &Value) -> String {
 
 fn write_value(out: &mut String, value: &Value) {
     match value {
-        // A definition with faults is never written, so `Faulty` does not occur here.
+        // `Faulty` cannot occur here, because only valid definitions are converted to canonical JSON.
         Value::Null | Value::Faulty => out.push_str("null"),
         Value::Bool(true) => out.push_str("true"),
         Value::Bool(false) => out.push_str("false"),

@@ -48,7 +48,7 @@ pub enum Command {
     },
     /// Proposes a transition.
     Propose(Proposal),
-    /// Proposes a transition with a signature. The cluster must have the same feature level as for `Access`.
+    /// Proposes a transition that a principal has signed. It needs the feature level `PRINCIPALS_LEVEL`.
     Signed(SignedProposal),
     /// Proposes an event to the oldest instance in a state. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Take(Take),
@@ -168,7 +168,8 @@ impl Command {
 }
 
 impl Command {
-    /// The feature level that the cluster needs for this command. Returns 1 for `Define`, `Signed` and `Access`: their handlers check the level.
+    /// Returns the feature level that the cluster needs for this command.
+    /// For `Define`, `Signed` and `Access` it returns the lowest level, 1, because the code that applies these commands checks the level itself.
     pub(crate) fn level(&self) -> u16 {
         let is_new = match self {
             Command::Create { context, .. } => context.is_some(),
@@ -429,7 +430,8 @@ pub(crate) fn encode_all<T: Codec>(values: &[T]) -> Vec<u8> {
     all
 }
 
-/// Reads the output of [`encode_all`]. Refuses a nested value of the kind `outer`, so that hostile input cannot cause unbounded recursion.
+/// Decodes the steps or replies of a transaction, as written by [`encode_all`]. `outer` is the message kind of the transaction itself.
+/// Nested transactions are refused, so that hostile input cannot cause unbounded recursion.
 pub(crate) fn decode_all<T: Codec>(mut rest: &[u8], outer: u8) -> Result<Vec<T>, DecodeError> {
     let mut values = Vec::new();
     while !rest.is_empty() {

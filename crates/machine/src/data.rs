@@ -14,7 +14,7 @@ pub(crate) enum Data {
     Bool(bool),
     Int(i64),
     Text(Arc<str>),
-    /// Invariant: the items have one type, and are neither null nor lists.
+    /// A list of values. Invariant: all items have the same type, and no item is null or a list.
     List(Arc<[Data]>),
 }
 
@@ -154,7 +154,7 @@ impl Data {
         }
     }
 
-    /// Reads a value. A list holds no lists, so this never goes deeper than one level.
+    /// Decodes a value from the start of `rest`. Lists cannot be nested, so no recursion is needed.
     pub(crate) fn decode(rest: &mut &[u8]) -> Result<Data, DecodeError> {
         let (kind, after) = rest.split_first().ok_or_else(|| fail("a value ends early"))?;
         *rest = after;

@@ -21,14 +21,14 @@ use crate::validate;
 /// The name of the built-in machine.
 pub const BUILT_IN: &str = "lifecycle";
 
-/// A state of a definition: its position in the byte order of the names.
+/// Identifies a state by its position in the definition's list of states, which is sorted by name.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StateId(pub(crate) u16);
 
 /// The effect of an event in a state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Reaction {
-    /// The first possible transition is taken. Invariant: never empty.
+    /// The event causes a transition: the first in this list whose conditions hold. Invariant: the list is never empty.
     Go(Vec<Transition>),
     /// The state ignores the event: nothing changes.
     Ignore,
@@ -39,11 +39,11 @@ pub(crate) enum Reaction {
 pub(crate) struct Transition {
     pub(crate) target: StateId,
     pub(crate) guard: Option<Arc<Expression>>,
-    /// The assignments: the position of a context field, and the expression for its new value.
+    /// The context updates of the transition. Each pair is (position of the context field, expression for its new value).
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,
     /// The caller needs one of these roles. If the list is empty, no role is needed.
     pub(crate) roles: Vec<String>,
-    /// Whether the timeout starts again if the target is the present state.
+    /// Whether a transition from a state to itself restarts the timeout of that state.
     pub(crate) reenter: bool,
 }
 
@@ -70,9 +70,9 @@ pub struct Definition {
     events: Vec<Arc<str>>,
     /// The declared context fields, which hold the data of each instance, sorted by name.
     context: Vec<Field>,
-    /// The declared payloads, by event.
+    /// The declared payload fields of each event, by event number.
     payloads: BTreeMap<u16, Vec<Field>>,
-    /// The transitions for the states that do not handle the event themselves, in the order of the events.
+    /// The machine-wide event handlers, sorted by event number. They apply if a state has no handler of its own for the event.
     common: Vec<(u16, Reaction)>,
     migration: Option<Migration>,
 }
@@ -81,7 +81,7 @@ pub struct Definition {
 struct State {
     name: Arc<str>,
     is_final: bool,
-    /// The events of the state with their effects, in the order of the events.
+    /// The events that the state handles, each with its effect, sorted by event number.
     reactions: Vec<(u16, Reaction)>,
     limit: Option<Limit>,
     timeout: Option<TimeLimit>,
@@ -229,7 +229,8 @@ impl Definition {
         self.payloads.get(&event).map(Vec::as_slice)
     }
 
-    /// The maximum number of instances in `state`, if there is a limit. For a limit with `per`, also returns the value of that field in `context`.
+    /// Returns the maximum number of instances in `state`, if it has a limit.
+    /// If the limit applies separately to each value of a context field (`limit.per`), also returns the value of that field in `context`.
     pub(crate) fn limit(&self, state: StateId, context: &[Data]) -> Option<(u64, Option<Data>)> {
         let limit = self.get(state).limit.as_ref()?;
         Some((limit.max, limit.per.map(|field| context[field].clone())))
@@ -325,7 +326,7 @@ impl Definition {
         self.events.iter().map(AsRef::as_ref)
     }
 
-    /// The events of a state with their effects, in byte order.
+    /// Returns the events that `state` handles, including machine-wide events, each with its effect. They are sorted by name.
     pub(crate) fn reactions(&self, state: StateId) -> impl Iterator<Item = (u16, &Reaction)> {
         (0..place_u16(self.events.len())).filter_map(move |event| Some((event, self.reaction(state, event)?)))
     }

@@ -97,8 +97,8 @@ impl Diagnostic {
     }
 }
 
-/// The part of a line around a column, and the number of characters before this part: a definition may be one very long line of JSON. Control characters
-/// are replaced, so that a source cannot send escape sequences to the terminal.
+/// Cuts a long source line to an excerpt around `column`. Returns the excerpt and the number of characters cut from the start.
+/// Control characters are replaced, so that a source cannot send escape sequences to the terminal.
 fn window(line: &str, column: usize) -> (String, usize) {
     let shift = if column > LINE_CHARS_MAX * 3 / 4 { column - LINE_CHARS_MAX / 2 } else { 0 };
     let shown = line.chars().skip(shift).take(LINE_CHARS_MAX);
@@ -157,8 +157,8 @@ impl Report {
         !self.faults.kept.is_empty()
     }
 
-    /// A "did you mean" hint for the next fault. `None` once `DIAGNOSTICS_MAX` faults were reported: comparing thousands of wrong names with all
-    /// valid names would take minutes.
+    /// Builds a "did you mean" hint for the misspelt `word`. Returns `None` once `DIAGNOSTICS_MAX` faults were reported, because comparing thousands
+    /// of wrong names with all valid names would take minutes.
     pub(crate) fn suggestion<'a>(
         &self,
         word: &str,
@@ -219,7 +219,7 @@ impl<'a> Lines<'a> {
         Lines { source, line: 1, line_start: 0 }
     }
 
-    /// The line and the column of a byte position, both from 1. The position must not be before the line of the previous call.
+    /// Converts a byte offset to a line and a column, both from 1. The scan only moves forward, so calls must come in the order of the lines.
     fn place(&mut self, at: usize) -> (usize, usize) {
         let mut at = at.min(self.source.len());
         while !self.source.is_char_boundary(at) {

@@ -1,4 +1,4 @@
-//! Draws a machine: as text for a terminal, as SVG, and as a Mermaid diagram. `counts` has the number of instances in each state; it may be empty.
+//! Draws a machine: as text for a terminal, as SVG, and as a Mermaid diagram. A drawing can also show the number of instances in each state.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

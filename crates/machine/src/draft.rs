@@ -7,7 +7,7 @@ use crate::expression::Expression;
 use crate::fields::{self, Field};
 use crate::value::{Item, Value, member};
 
-/// The events of a state with their effects.
+/// The events that a state handles: pairs of an event name and its effect.
 pub(crate) type Reactions = Vec<(String, DraftReaction)>;
 
 /// A parsed and normalised definition, from which a `Definition` is built.
@@ -21,7 +21,7 @@ pub(crate) struct Draft {
     pub(crate) meta: Option<Value>,
     /// The declared context fields, which hold the data of each instance.
     pub(crate) context: Vec<Field>,
-    /// The declared payloads, by event.
+    /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
     /// The machine-wide transitions, for states that do not handle the event themselves.
     pub(crate) on: Reactions,
@@ -41,7 +41,8 @@ pub(crate) struct DraftState {
     pub(crate) limit: Option<Limit>,
     /// The timeout of the state. In a final state, the instance is deleted after this time.
     pub(crate) timeout: Option<Timeout>,
-    /// The transitions after the timeout. Invariant: empty without a timeout; otherwise the last one has no guard.
+    /// The transitions that are tried in order when the timeout expires; empty if the state has no timeout.
+    /// Invariant: the last transition has no guard.
     pub(crate) on_timeout: Vec<DraftTransition>,
 }
 
@@ -49,16 +50,16 @@ pub(crate) struct DraftState {
 #[derive(Clone, Debug)]
 pub(crate) enum DraftReaction {
     Ignore,
-    /// The first possible transition is taken. Invariant: never empty.
+    /// The event causes a transition: the first in this list whose conditions hold. Invariant: the list is never empty.
     Go(Vec<DraftTransition>),
 }
 
-/// A parsed transition. Its target is still a name.
+/// A parsed transition. It refers to its target state by name, not yet by `StateId`.
 #[derive(Clone, Debug)]
 pub(crate) struct DraftTransition {
     pub(crate) target: String,
     pub(crate) guard: Option<Arc<Expression>>,
-    /// The assignments: the position of a context field, and the expression for its new value.
+    /// The context updates of the transition. Each pair is (position of the context field, expression for its new value).
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,
     pub(crate) roles: Vec<String>,
     pub(crate) reenter: bool,
@@ -70,7 +71,7 @@ pub(crate) struct DraftTransition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Limit {
     pub(crate) max: u64,
-    /// Only instances with the same value of this field of the context are counted together.
+    /// The position of a context field. If set, the state's instance limit applies separately to each value of that field.
     pub(crate) per: Option<usize>,
 }
 
@@ -97,11 +98,11 @@ pub(crate) struct Migration {
     pub(crate) from: u64,
     /// The new names of states, by their old names. Other states keep their name.
     pub(crate) states: BTreeMap<String, String>,
-    /// Declared fields of the older version, which this version does not have.
+    /// Context fields of the older version, declared in `migrate.context` so that the migration's expressions can read them.
     pub(crate) context: Vec<Field>,
-    /// All fields that the expressions can read: those of `context`, and those of this version.
+    /// All fields that the migration's expressions can read: the old fields in `migrate.context`, and the context fields of the new version.
     pub(crate) readable: Vec<Field>,
-    /// The assignments: the position of a context field, and the expression for its new value.
+    /// The context updates of the migration. Each pair is (position of the context field, expression for its new value).
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,
 }
 
@@ -122,7 +123,7 @@ impl Migration {
 }
 
 impl DraftState {
-    /// A state without events.
+    /// Creates a state with the given name and no transitions.
     pub(crate) fn named(name: &str) -> DraftState {
         DraftState {
             name: name.to_owned(),
@@ -139,7 +140,7 @@ impl DraftState {
 }
 
 impl DraftTransition {
-    /// A transition with nothing but a target.
+    /// Creates a transition to `target` without a guard, roles or assignments.
     pub(crate) fn to(target: &str) -> DraftTransition {
         DraftTransition {
             target: target.to_owned(),
@@ -159,8 +160,8 @@ impl DraftTransition {
 }
 
 impl Draft {
-    /// The normalised tree. A transition is always `{"target": ...}`. Empty parts (description, tags, meta, on) and the default `type` are left out, so that
-    /// new keys in later versions do not change existing hashes.
+    /// Converts the draft to the tree from which its canonical JSON and hash are computed. A transition always has the long form `{"target": ...}`.
+    /// Empty parts and the default `type` are left out, so that optional keys added by later releases do not change existing hashes.
     pub(crate) fn to_value(&self) -> Value {
         let name = |field: usize| self.context[field].name.as_str();
         let version = i64::try_from(self.version).expect("versions come from 64-bit signed integers");

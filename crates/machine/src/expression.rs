@@ -1,5 +1,5 @@
-//! Expressions in guards, assignments and timeouts: a small part of CEL. An expression has a type that is known when its definition is applied. Its value depends
-//! only on the instance, the payload and the entry of the log, so every node computes the same.
+//! Expressions in guards, assignments and timeouts: a small subset of CEL (Common Expression Language). Types are checked when the definition is
+//! parsed. A result depends only on the instance, the payload and the log entry, so every node computes the same result.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Meter {
         Meter { max: cost_max, left: Cell::new(cost_max) }
     }
 
-    /// A separate meter for one step of a larger command. Call [`Meter::pay_for`] afterwards to charge the step's cost to `self`.
+    /// Creates a separate evaluation budget for one step of a transaction. Afterwards, call [`Meter::pay_for`] to charge the step's cost to `self`.
     pub(crate) fn part(&self) -> Meter {
         Meter::new(PROPOSAL_COST_MAX.min(self.left.get()))
     }
@@ -149,7 +149,7 @@ pub enum ExpressionFault {
     /// A text or a list would be too long.
     #[error("a text or a list would have more than 4,096 bytes or items")]
     TooLong,
-    /// The expression would take too long.
+    /// Evaluating the expression would exceed the cost limit.
     #[error("the expression costs too much")]
     Cost,
 }

@@ -23,7 +23,7 @@ pub struct FeedEvent {
     /// The instance; empty if the event is about the machine itself.
     pub id: Arc<str>,
     kind: Kind,
-    /// The names of the event, of the state before and of the state after.
+    /// Three names that describe a transition: its event, its source state and its target state.
     names: [Option<Arc<str>>; 3],
     revision: u64,
     version: u64,
@@ -70,9 +70,9 @@ pub(crate) struct Feed {
     pub(crate) skipped: usize,
     /// The memory of the events, in bytes: an estimate.
     bytes: usize,
-    /// The position of the newest evicted event, or of the start of the feed. `None` as long as the cluster has no feed.
+    /// The position of the newest evicted event. If no event was evicted yet, the start of the feed. `None` until the feed is enabled.
     pub(crate) gone: Option<Place>,
-    /// The time at which the feed began. It distinguishes this cluster from a deleted cluster with the same name.
+    /// The time at which the feed began. If a cluster is deleted and created again with the same name, this time tells the two feeds apart.
     pub(crate) birth_ms: u64,
 }
 

@@ -12,7 +12,7 @@ use crate::wording::join;
 
 /// The maximum number of fields of a context or of a payload.
 pub const FIELDS_MAX: usize = 64;
-/// The maximum length of a text, in characters, and of a list.
+/// The maximum length of a field's value: characters for a string, items for a list.
 const LENGTH_MAX: i64 = 4_096;
 /// The maximum size of all values of an instance, in bytes. Lists can grow with each transition.
 const CONTEXT_BYTES_MAX: usize = 256 * 1024;
@@ -149,7 +149,7 @@ impl Field {
     }
 }
 
-/// The normalised form of all fields.
+/// Converts field declarations to their form in the canonical definition.
 pub(crate) fn to_value(fields: &[Field]) -> Value {
     Value::Object(fields.iter().map(|field| member(&field.name, field.to_value())).collect())
 }

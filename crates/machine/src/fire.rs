@@ -42,7 +42,7 @@ pub(crate) struct Others<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// Builds the subject for an instance, with the actor and the timestamp of the log entry that is being applied.
+    /// Collects the inputs for deciding a transition of `instance`. The actor and the time come from the log entry that is being applied.
     pub(crate) fn of(
         id: &'a str,
         instance: &'a Instance,
@@ -57,7 +57,7 @@ impl<'a> Subject<'a> {
         Subject { id, state, revision, context: values, actor, roles, now_ms, meter, others }
     }
 
-    /// An instance without a context, in this state and with this revision.
+    /// Creates a minimal `Subject`: an instance with the given state and revision, and with an empty id and context.
     pub fn at(state: StateId, revision: u64, meter: &'a Meter) -> Subject<'a> {
         let (id, context, actor, roles) = ("", &[][..], None, None);
         Subject { id, state, revision, context, actor, roles, now_ms: 0, meter, others: None }
@@ -86,10 +86,10 @@ pub enum Decision {
     },
 }
 
-/// Decides the effect of a proposal. `data`: the JSON object of the caller.
+/// Decides the effect of a proposal. `data` is the payload of the event, as a JSON object.
 ///
-/// The order of the checks determines the reason for a rejection. The caller's expectation comes first: a caller with outdated data must learn that.
-/// Then come unknown events, which are an error in every state. Checks that depend on the state come last: payload, roles, guard, new context.
+/// The first check that fails gives the reason for the rejection. `expect` is checked first, so that a caller with an outdated view of the instance
+/// always gets `conflict`. Next, the event must exist. Last come the payload, the roles, the guard and the new context.
 pub fn fire(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -154,7 +154,7 @@ fn fire_to(
         }
         match choose(definition, subject, event, all, data) {
             Ok(step) if step.to == to => return Ok(Decision::Go { event: Some(event), step }),
-            // The event would now lead to another state. Report why its transition to the requested state is not possible.
+            // The event has several transitions, and the chosen one misses the requested state. Find out why the transitions to that state fail.
             Ok(_) => {
                 let here = all.iter().filter(|transition| transition.target == to).cloned();
                 let here = choose(definition, subject, event, &here.collect::<Vec<_>>(), data);
@@ -190,7 +190,8 @@ pub(crate) fn unknown_state(definition: &Definition, name: &str) -> Reason {
     Reason::UnknownState { to: name.to_owned(), close }
 }
 
-/// Takes the first transition that the roles and the guards permit. If there is none, returns why the first transition was refused.
+/// Chooses the first transition that the caller's roles, its guard and the target state's limit permit.
+/// If there is none, returns why the first transition was refused.
 fn choose(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -214,7 +215,7 @@ fn choose(
                     Err(reason) => failure.get_or_insert(reason),
                 }
             }
-            // The evaluation budget is used up. Do not try the next transition, because the current one might have been permitted.
+            // The evaluation budget ran out, so the guard's result is unknown. Reject: trying the next transition could choose the wrong one.
             Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
             Err(reason) => failure.get_or_insert(reason),
         };
@@ -222,7 +223,8 @@ fn choose(
     Err(failure.expect("an event has at least one transition"))
 }
 
-/// Returns a rejection that would apply to every instance: the payload is invalid, or the caller's roles permit none of the transitions.
+/// Runs the checks of a proposal that do not depend on the instance.
+/// Returns a rejection if the payload is invalid, or if the caller's roles permit none of the transitions.
 pub(crate) fn never(
     definition: &Definition,
     event: u16,
@@ -254,7 +256,7 @@ fn lacks_role(
 fn payload(fields: &[crate::fields::Field], data: Option<&str>) -> Result<Vec<Data>, Reason> {
     let invalid = |misfit| Reason::Value { of: ValueOf::Payload, misfit };
     let object = serde_json::from_str(data.unwrap_or("{}"));
-    // The data was checked before: it is an object.
+    // This error is only a fallback: `Command::check` has already verified that the data is a JSON object.
     let no_object = |_| invalid(Misfit { field: String::new(), fault: FieldFault::Type, wanted: None });
     read_values(fields, &object.map_err(no_object)?).map_err(invalid)
 }
@@ -288,13 +290,13 @@ fn permit(
 /// Whether the limit of the next state permits one more instance.
 fn has_room(definition: &Definition, subject: &Subject<'_>, step: &Step) -> Result<(), Reason> {
     let context = step.context.as_deref().unwrap_or(subject.context);
-    // If the instance keeps its state and its `limit.per` value, the limit counts it already.
+    // Skip the limit check if the instance stays in the same state and the same `limit.per` group: the number of instances does not grow.
     let stays = step.to == subject.state
         && definition.limit(step.to, context) == definition.limit(subject.state, subject.context);
     if stays { Ok(()) } else { admit(definition, &Subject { state: step.to, context, ..*subject }) }
 }
 
-/// Checks that one more instance does not exceed the limit of the subject's state.
+/// Checks that the state `subject.state` can accept one more instance without exceeding its instance limit.
 pub(crate) fn admit(definition: &Definition, subject: &Subject<'_>) -> Result<(), Reason> {
     let Some((max, group)) = definition.limit(subject.state, subject.context) else { return Ok(()) };
     let Some(Others { machine, agenda }) = subject.others else { return Ok(()) };
@@ -366,13 +368,14 @@ pub(crate) fn deadline(definition: &Definition, subject: &Subject<'_>) -> Result
     Ok(Some(subject.now_ms.saturating_add(limit_ms)))
 }
 
-/// Like `deadline`, but never fails: if the timeout expression fails, the timeout expires at once, so that the instance cannot stay forever.
+/// Computes when the timeout of the state expires.
+/// If the timeout expression fails, the timeout expires after 1 ms, so that the instance does not stay in the state forever.
 pub(crate) fn deadline_or_now(definition: &Definition, subject: &Subject<'_>) -> Option<u64> {
     deadline(definition, subject).unwrap_or(Some(subject.now_ms.saturating_add(1)))
 }
 
-/// Chooses the transition after the timeout of the current state. If the assignments fail, the instance moves with its old context. `None` if the
-/// state is final: then the instance is deleted.
+/// Chooses the transition for an instance whose timeout has expired. If the transition's assignments fail, it still happens, but the context is
+/// unchanged. Returns `None` for a final state: the caller then deletes the instance.
 pub(crate) fn time_out(definition: &Definition, subject: &Subject<'_>) -> Option<Step> {
     let (_, all) = definition.timeout(subject.state).filter(|_| !definition.is_final(subject.state))?;
     let scope = scope(definition, subject, &[]);

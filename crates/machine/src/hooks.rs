@@ -23,11 +23,13 @@ pub struct Hook {
     pub place: Place,
     /// Whether an operator has paused the hook.
     pub is_paused: bool,
-    /// Identifies the cluster in which the hook was last configured. A cluster restored from a backup has another value, and pauses the hook.
+    /// Identifies the cluster in which the hook was last configured.
+    /// A restore from a backup changes the cluster's identifier, and the mismatch stops delivery to the hook.
     pub cluster: u32,
     /// The log index of the last change by an operator.
     pub generation: u64,
-    /// The log index at which an operator last set `place`. Progress reports with an older `generation` are ignored.
+    /// The log index at which an operator last set the delivery position `place`.
+    /// Progress reports based on earlier settings of the hook are ignored, so that they cannot overwrite the operator's position.
     pub moved: u64,
     /// The reason why the last delivery has failed.
     pub error: Option<String>,

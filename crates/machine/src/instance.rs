@@ -16,7 +16,7 @@ use crate::request_text::text_of;
 use crate::signed::{Signed, SignedProposal};
 use crate::wire::{exactly, fail, put_bytes, put_varint, take_bytes, take_text, take_varint};
 
-/// One instance. It stores states and events as numbers of its definition, which saves memory.
+/// One instance of a machine. To save memory, it refers to states and events by their positions in the definition, not by name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Instance {
     /// The version of the definition.
@@ -31,16 +31,16 @@ pub(crate) struct Instance {
     pub(crate) context: Box<[Data]>,
     /// The time at which the instance must leave its state, in milliseconds since 1970.
     pub(crate) deadline_ms: Option<u64>,
-    /// The newest transitions, oldest first. Invariant: never empty. The last one led to `revision`, the one before to `revision - 1`, and so on.
+    /// The recent transitions, oldest first. Invariant: never empty. Their revisions are consecutive and end at `revision`.
     pub(crate) moves: VecDeque<Move>,
     /// The newest rejections, oldest first.
     pub(crate) refusals: VecDeque<Refusal>,
     pub(crate) refusals_forgotten: u64,
-    /// The size of all texts in the history, in bytes. Invariant: the sum over `moves` and `refusals`.
+    /// The total size of the variable-length data in the history, in bytes. Invariant: the sum over `moves` and `refusals`.
     pub(crate) bytes: usize,
 }
 
-/// The result of a transition.
+/// The new state, context and deadline that a transition gives an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
     /// The state after the transition.
@@ -64,13 +64,13 @@ pub(crate) enum Deadline {
 pub(crate) enum Cause {
     /// The creation of the instance, which counts as a transition.
     Creation,
-    /// A proposed event, by its number in the definition.
+    /// A proposed event caused the transition. The value is the position of the event in the definition.
     Event(u16),
-    /// The timeout of the state.
+    /// The timeout of the state expired.
     Timeout,
     /// An operator has forced the instance into the state.
     Force,
-    /// The instance was migrated from an older version of its machine. In the record, `from` and `to` both hold the new state.
+    /// The instance was migrated from an older version of its machine. The history record has the new state in both `from` and `to`.
     Migration,
 }
 
@@ -263,7 +263,7 @@ impl Instance {
         self.record(Cause::Migration, state, stamp, limits);
     }
 
-    /// Adds the last transition to the history.
+    /// Adds the transition that the instance has just made to its history, and increments the revision.
     fn record(&mut self, cause: Cause, from: StateId, stamp: Stamp, limits: &Limits) {
         let to = self.state;
         self.bytes += stamp.bytes();
@@ -344,7 +344,7 @@ impl Instance {
 
 /// The estimated memory of an instance in bytes, including its id and its index entries, but not its context and its history.
 const INSTANCE_BYTES: usize = 450;
-/// The memory of a transition in the history.
+/// The estimated memory use of one transition record in a history, in bytes, without its strings.
 const MOVE_BYTES: usize = 48;
-/// The memory of a rejection in the history.
+/// The estimated memory use of one rejection record in a history, in bytes, without its strings.
 const REFUSAL_BYTES: usize = 88;

@@ -5,7 +5,8 @@ use crate::diagnostic::{Report, Span};
 use crate::value::{DEPTH_MAX, Item, Member, Trail, Value};
 use crate::wording::shown;
 
-/// Parses one JSON value. A syntax error ends the parsing. After duplicate keys and numbers that are not 64-bit integers it continues.
+/// Parses one JSON value; `None` after a syntax error.
+/// Duplicate keys and numbers other than 64-bit integers are reported as faults too, but they do not stop the parser.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     let mut reader = Reader { source, at: 0, trail: Trail::default(), report };
     if source.starts_with('\u{feff}') {
@@ -27,7 +28,7 @@ struct Reader<'a, 'r> {
     report: &'r mut Report,
 }
 
-/// A syntax error.
+/// A JSON syntax error, which stops the parser.
 struct Stop {
     span: Span,
     message: String,

@@ -1,5 +1,5 @@
-//! The allowed keys of each part of a definition. Keys of later versions and of the XState library get a specific error message, because a definition
-//! with these keys would not behave as its author expects.
+//! The allowed keys of each part of a definition. All other keys are refused.
+//! Keys for known but unsupported features, such as those of the XState library, get a specific error message.
 
 use crate::diagnostic::Report;
 use crate::value::Member;
@@ -11,7 +11,7 @@ pub(crate) struct Keys {
     what: &'static str,
     /// The keys that this version of Quorate supports.
     known: &'static [&'static str],
-    /// The keys that only later versions or XState have.
+    /// Keys that are recognised but refused: they belong to the XState library or to future Quorate releases.
     unsupported: &'static [&'static str],
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct Machine {
     pub(crate) versions: BTreeMap<u64, Arc<Definition>>,
     /// The instances. They are shared with snapshots, so a change after a snapshot copies the instance first.
     pub(crate) instances: SharedMap<Arc<Instance>>,
-    /// The number of instances in each state, by version. Invariant: equal to a count over `instances`.
+    /// For each version, the number of instances in each state. Invariant: the numbers match the content of `instances`.
     pub(crate) counts: BTreeMap<u64, Vec<u64>>,
 }
 
@@ -47,7 +47,7 @@ impl Machine {
         places.map(|(version, state)| self.counts[&version][usize::from(state.0)]).sum()
     }
 
-    /// Changes the number of instances in a state of a version.
+    /// Adds `change` to the counter of instances that have the given version and state.
     pub(crate) fn count(&mut self, (version, state): (u64, StateId), change: i64) {
         let states = self
             .counts

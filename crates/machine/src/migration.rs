@@ -70,8 +70,8 @@ impl States<'_, '_> {
 type Traveller = (StateId, Box<[Data]>, Option<u64>);
 
 impl Machine {
-    /// The definitions that an instance passes through from `version` to the newest version. Each step goes to the newest definition whose
-    /// `migrate.from` names the current version, or else to the next version.
+    /// Returns the chain of definitions through which an instance migrates from `version` to the newest version. From a version `v`, the chain jumps
+    /// to the newest definition with `migrate.from = v`. If there is none, it continues with the next higher version.
     fn way(&self, mut version: u64) -> Vec<&Arc<Definition>> {
         let latest = self.latest().version();
         let mut way = Vec::new();
@@ -125,7 +125,7 @@ impl Registry {
         Ok(MigrationPlan { machine: machine.to_owned(), version: found.latest().version(), rows })
     }
 
-    /// Simulates the migration of the oldest instances of one version and state. Returns the first failure.
+    /// Dry run: tries to migrate the instances with the given version and state, until the budget `work` is used up. Returns the first failure.
     fn try_to_move(
         &self,
         machine: &Machine,
@@ -146,7 +146,7 @@ impl Registry {
         None
     }
 
-    /// Finds a state that `migrate.states` renames although the older version does not have it. Returns the state and the older version.
+    /// Checks that each state that `migrate.states` renames exists in the old version. Returns the first unknown state and the old version's number.
     pub fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
         let migration = definition.migration()?;
         let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;
@@ -154,7 +154,8 @@ impl Registry {
         Some((unknown.clone(), migration.from))
     }
 
-    /// Migrates a limited number of instances, starting with the longest in their state. `after`: the cursor from the previous call.
+    /// Migrates one batch of instances to the newest version. Instances that entered their state earliest come first.
+    /// `after` is the cursor that the previous batch returned.
     pub(crate) fn migrate(&mut self, context: &Context, name: &str, after: Option<&str>) -> Reply {
         let Some(machine) = self.machines.get(name) else { return self.unknown_machine(context, name) };
         let (name, version, places) =
@@ -171,7 +172,7 @@ impl Registry {
             let (_, id) = last.insert(oldest);
             work.pay_for(&self.time_out(context, &name, id));
             let machine = &self.machines[&name];
-            // The timeout of a final state may just have deleted the instance.
+            // The instance may be gone: `time_out` above deletes an instance whose retention time in a final state has expired.
             let Some(instance) = machine.instances.get(id) else { continue };
             let meter = Meter::default();
             let travelled = travel(machine, id, instance, context.timestamp_ms, &meter);
@@ -196,7 +197,7 @@ impl Registry {
     }
 }
 
-/// The instance as it would be in the newest version.
+/// Computes the state, context and deadline that the instance would have after a migration to the newest version.
 fn travel(
     machine: &Machine,
     id: &str,
@@ -219,13 +220,14 @@ impl Definition {
         self.migration().filter(|migration| migration.from == old.version())
     }
 
-    /// The name that the state `name` of the version `old` has in this version.
+    /// Translates a state name of the definition `old` to its name in this definition, following the renames in `migrate.states`.
     fn counterpart<'a>(&'a self, old: &Definition, name: &'a str) -> &'a str {
         let renamed = self.migration_of(old).and_then(|migration| migration.states.get(name));
         renamed.map_or(name, String::as_str)
     }
 
-    /// The reason why no instance of the version `old` can migrate into `state`, if there is one.
+    /// Checks for a problem that blocks every migration from `old` into `state`: the state does not exist, or a new required field gets no value.
+    /// Returns the error message.
     fn obstacle(&self, old: &Definition, state: &str) -> Option<String> {
         if self.state(state).is_none() {
             return Some(format!("version {} has no state {state:?}", self.version()));
@@ -243,7 +245,7 @@ impl Definition {
         Some(format!("version {} has the new field {:?} without a value", self.version(), field.name))
     }
 
-    /// The state, the context and the deadline of an instance that comes from an older version.
+    /// Migrates the state, context and deadline of an instance from the definition `old` to this definition.
     fn take_over(
         &self,
         old: &Definition,
@@ -287,7 +289,7 @@ impl Definition {
         if let Some(misfit) = check_size(self.context(), &context) {
             return Err(Reason::Value { of: ValueOf::Migration, misfit });
         }
-        // A running timeout keeps its deadline.
+        // A migration does not restart a running timeout: the instance keeps its deadline.
         let goes_on = old.timeout(state).is_some()
             && self.timeout(to).is_some()
             && old.is_final(state) == self.is_final(to);

@@ -341,7 +341,7 @@ impl<'a> Parser<'a, '_> {
         Ok(Typed { node: Node { at, what }, kind, depth: below + 1 })
     }
 
-    /// Limits the recursion of the parser itself.
+    /// Increments the nesting depth and fails above the limit, so that the recursive parser cannot overflow the stack.
     fn deeper(&mut self) -> Result<(), Mistake> {
         self.nested += 1;
         if self.nested > 2 * EXPRESSION_DEPTH_MAX {

@@ -31,7 +31,8 @@ const CLUSTER_BYTES_MAX: usize = 64;
 pub struct PublicKey {
     /// The Ed25519 key.
     pub bytes: [u8; 32],
-    /// The cluster id that signed proposals must contain. It is stored with the key, so that the key stays valid when a recovery changes the id.
+    /// The cluster id that proposals signed with this key must contain.
+    /// A recovery gives the cluster a new id, but does not change this value, so signers can continue to use the old id.
     pub cluster: String,
 }
 
@@ -54,7 +55,7 @@ impl PublicKey {
 /// A change to the table of principals.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessChange {
-    /// Adds a principal. An existing one does not change, so that no token is replaced by mistake.
+    /// Adds a principal. It never overwrites an existing principal, so that a token cannot be replaced by accident.
     Add {
         /// The name of the principal.
         name: String,
@@ -66,7 +67,7 @@ pub enum AccessChange {
         /// The name of the principal.
         name: String,
     },
-    /// Gives a public key to a principal, or takes it away. An existing key does not change, so that no key is replaced by mistake.
+    /// Sets or removes the public key of a principal. To prevent accidents, an existing key must be removed before another key can be set.
     Key {
         /// The name of the principal.
         name: String,

@@ -1,4 +1,4 @@
-//! The registry applies a signed proposal: it checks the signature, the request id, the history and the time limit.
+//! Applies signed proposals. The registry first verifies the signature and the request id, and rejects replayed or expired proposals.
 
 use quorate_replica::state_machine::Context;
 

@@ -205,7 +205,7 @@ impl Registry {
         let (mut page, mut last_looked_at) = (Vec::new(), None);
         for (cursor, id, instance) in range {
             if page.len() >= limit || !work.pay(1) {
-                // With a limit of zero no instance was looked at, so the next page starts at the same position.
+                // If no instance was scanned (`limit` is 0), return the caller's cursor unchanged.
                 return Ok((page, last_looked_at.or(after.map(str::to_owned))));
             }
             last_looked_at = Some(cursor);
@@ -229,7 +229,7 @@ impl Registry {
         Ok((page, None))
     }
 
-    /// The instances that have been in their state since `before_ms`, the oldest first, each with its cursor.
+    /// Returns the instances that entered their state at or before `before_ms`, earliest first. Each comes with its pagination cursor.
     fn by_age<'a>(
         &'a self,
         machine: &'a Machine,
@@ -287,7 +287,8 @@ impl Registry {
         })
     }
 
-    /// The history of an instance, by default from the oldest revision on. A page ends between two revisions, so it may have more than `limit` records.
+    /// Returns one page of an instance's history, by default from the oldest revision.
+    /// The records of one revision are never split across pages, so a page may have more than `limit` records.
     ///
     /// # Errors
     /// If the machine or the instance does not exist, or the history no longer has the revision.
@@ -313,7 +314,7 @@ impl Registry {
             next: None,
         };
         let moves = (oldest_revision..).zip(&instance.moves).filter(|(revision, _)| *revision >= from);
-        // Without a requested revision, the page also has rejections whose transition was removed.
+        // If the caller gave no start revision, also include rejections that are older than the oldest transition in the history.
         let wanted = |refusal: &&Refusal| from_revision.is_none() || refusal.revision >= from;
         let mut refusals = instance.refusals.iter().filter(wanted).peekable();
         let (mut bytes, mut counted) = (0, 0);
@@ -381,7 +382,8 @@ impl Registry {
         self.feed.end()
     }
 
-    /// Returns at most `limit` events after `place` that match the filter. The scan is bounded, because `apply` waits while a read runs.
+    /// Returns at most `limit` feed events that come after `place` and match the filter.
+    /// One call scans a limited number of events, because no command can be applied while a query runs.
     ///
     /// # Errors
     /// If the feed no longer keeps the next event.
@@ -409,7 +411,7 @@ impl Registry {
 }
 
 impl Machine {
-    /// Refuses a state if neither the newest version nor an older version with instances has it.
+    /// Checks that `state` exists in the newest version of the machine, or in an older version that still has instances.
     fn check_state(&self, state: &str) -> Result<(), QueryError> {
         let latest = self.latest();
         let in_use = |definition: &&Arc<Definition>| {
@@ -479,7 +481,7 @@ fn refused(machine: &Machine, refusal: &Refusal) -> HistoryRecord<String> {
 
 /// The maximum number of instances that one call of [`Registry::list`] looks at. It is limited because `apply` waits while a read runs.
 pub const LIST_SCAN_MAX: usize = 100_000;
-/// A page of a history ends when its data reaches this size, in bytes: a thousand records could have 64 KiB each.
+/// A history page ends when its proposal data reaches this size, in bytes. Limiting only the number of records would allow huge pages.
 const HISTORY_PAGE_BYTES: usize = 4 << 20;
 
 /// The maximum number of events that one call of [`Registry::feed_after`] looks at.

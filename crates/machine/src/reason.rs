@@ -1,5 +1,5 @@
-//! The reasons of rejections, as data. The replicated state keeps them, and nodes compare their state. So the message is not a part of it: each node builds
-//! the message when it answers. Two versions of Quorate can have different messages and still the same state.
+//! The reasons for rejections, as structured data. Reasons are part of the replicated state, which must be identical on all nodes.
+//! Message texts may differ between releases, so each node builds the message only when it answers a client.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_replica::state_machine::DecodeError;
@@ -12,7 +12,8 @@ use crate::wording::shown;
 
 /// The reason for a rejection.
 ///
-/// `close` is the most similar existing name, for "did you mean". `apply` computes it, so changing the algorithm needs a new feature level.
+/// Some variants have a field `close`: the most similar existing name, for a "did you mean" hint.
+/// The name is part of the replicated state, so a change of the similarity algorithm needs a new feature level.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reason {
     /// No machine has this name.
@@ -76,9 +77,9 @@ pub enum Reason {
     },
     /// The state or the revision is not the expected one.
     Conflict {
-        /// The expected state, if it differs.
+        /// The state that the caller expected. Set only if the instance is in a different state.
         expected_state: Option<String>,
-        /// The expected revision, if it differs.
+        /// The revision that the caller expected. Set only if the instance has a different revision.
         expected_revision: Option<u64>,
         /// The current state of the instance.
         state: String,
@@ -375,7 +376,7 @@ impl Reason {
     }
 }
 
-/// The variant with this number.
+/// Decodes an enum variant from its position `number` in the list `all`. Fails if the number is out of range.
 fn numbered<T: Copy>(all: &[T], number: u64) -> Result<T, DecodeError> {
     let found = usize::try_from(number).ok().and_then(|place| all.get(place));
     found.copied().ok_or_else(|| fail("a part of a rejection is not known to this version"))

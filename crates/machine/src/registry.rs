@@ -94,7 +94,7 @@ impl Registry {
             Ok(definition) => {
                 let (name, version) = (definition.name().to_owned(), definition.version());
                 let outcome = if definition.level() > context.level {
-                    // A node of an older release cannot read this definition.
+                    // The definition needs a higher feature level than the cluster has. Refuse it, as nodes of an older release would.
                     DefineOutcome::Invalid
                 } else {
                     self.outcome_of(&definition)
@@ -182,7 +182,7 @@ impl Registry {
         })
     }
 
-    /// Applies a proposal to an instance. `stamp` builds the metadata of the history record from the data of the proposal.
+    /// Applies a proposal to an instance. The callback `stamp` receives the proposal's data and returns the metadata for the history record.
     pub(crate) fn propose(
         &mut self,
         context: &Context,
@@ -239,7 +239,7 @@ impl Registry {
             let from = instance.state;
             instance.go(cause, step, stamp, limits);
             if context.level < CONTEXT_LEVEL {
-                // Older releases do not store `since_ms` in snapshots, so it must equal the time of the last transition.
+                // Below `CONTEXT_LEVEL`, snapshots omit `since_ms`, and a restore uses the time of the last transition. Keep the two values equal.
                 instance.since_ms = context.timestamp_ms;
             }
             (from, instance.revision, instance.version)
@@ -290,8 +290,8 @@ impl Registry {
         self.agenda.bytes += instance.size();
     }
 
-    /// Moves an instance if the timeout of its state has passed, or deletes it if the state is final. Called before anything else happens to the instance.
-    /// Returns the cost of the guards.
+    /// Handles the timeout of an instance if it has expired: makes the timeout transition, or deletes the instance if its state is final.
+    /// Call it before applying a command to the instance. Returns the cost of the evaluated expressions.
     pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str) -> Meter {
         let meter = Meter::default();
         if self.agenda.next_due().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
@@ -316,7 +316,7 @@ impl Registry {
         meter
     }
 
-    /// Handles a limited number of expired timeouts, and fewer if their guards are expensive. Later log entries handle the rest.
+    /// Handles expired timeouts until `TIMEOUTS_LEN_MAX` or the evaluation budget is reached. The rest are handled with later log entries.
     pub(crate) fn time_out_due(&mut self, context: &Context) {
         let work = Meter::new(COMMAND_COST_MAX);
         for _ in 0..TIMEOUTS_LEN_MAX {
@@ -427,7 +427,7 @@ fn examine(canonical_json: &str, hash: Hash) -> Result<Definition, DefineOutcome
     Definition::from_canonical_json(canonical_json).map_err(|_| DefineOutcome::Invalid)
 }
 
-/// The context and the deadline of a new instance.
+/// Computes the initial context and deadline of a new instance, and checks the instance limit of the initial state.
 fn begin(
     definition: &Definition,
     context: &Context,
@@ -467,7 +467,7 @@ const FORCED: &str = "(force)";
 const TIMEOUTS_LEN_MAX: usize = 1_000;
 
 impl Registry {
-    /// Applies a command. A proposal takes about a microsecond: it looks up the machine and the instance, and parses no definition.
+    /// Validates and applies a command, and returns its reply. Applying a proposal takes about a microsecond.
     fn decide(&mut self, context: &Context, command: Command) -> Reply {
         // The API validates commands before they are proposed. This check is the fallback: it rejects an invalid command in the same way on every node.
         let refusal = command.check().err().map(|refusal| match refusal {
@@ -544,10 +544,10 @@ impl StateMachine for Registry {
         self.feed.keep_within(self.limits.feed_bytes_max);
     }
 
-    /// Copies only references to chunks of instances: a few thousand for a million instances. If an instance changes before the snapshot is written, its chunk
-    /// and the instance are copied then.
+    /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few thousand for a million instances.
+    /// A chunk or an instance is copied only if it changes before the snapshot is written.
     ///
-    /// Below level 2 the table of principals is empty, so an older release can read the snapshot.
+    /// The feature level is not needed: newer parts of the state, such as principals, stay empty until the cluster reaches their level.
     fn snapshot(&self, _level: u16) -> Snapshot {
         let copy = Registry {
             limits: self.limits.clone(),

@@ -72,7 +72,7 @@ pub struct Migrated {
 /// The answer to a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transacted {
-    /// The reply to each step; after a failure only to the step that failed.
+    /// The reply to each step of the transaction. If a step was rejected, the list holds only that rejection.
     pub replies: Vec<Reply>,
     /// The position of the rejected step, from 0. If it is set, the whole transaction was rolled back.
     pub failed: Option<u64>,
@@ -128,7 +128,7 @@ pub struct Defined {
 pub enum DefineOutcome {
     /// The definition was added. New instances use it.
     New,
-    /// The registry had the same definition before.
+    /// The registry already has exactly this definition, so nothing changed.
     Unchanged,
     /// This version exists with another definition, which stays unchanged.
     VersionTaken {
@@ -142,7 +142,7 @@ pub enum DefineOutcome {
     },
     /// The hash in the command does not match the definition.
     HashMismatch {
-        /// The hash of the definition.
+        /// The hash that the registry computed from the definition's text.
         actual: Hash,
     },
     /// The text is not a definition in canonical form. [`Definition::from_canonical_json`](crate::Definition::from_canonical_json) returns the fault.
@@ -159,8 +159,8 @@ pub enum DefineOutcome {
     },
 }
 
-/// A rejected command. The cluster keeps replies for retries, so a reply holds the reason as data and no list of the allowed events.
-/// [`Registry::allowed`](crate::Registry::allowed) gives this list.
+/// The reply to a rejected command. It is kept small, because the cluster stores replies to answer retries.
+/// To list the events that the instance's state allows, call [`Registry::allowed`](crate::Registry::allowed).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejected {
     /// The reason for the rejection.
@@ -173,7 +173,7 @@ pub struct Rejected {
     pub term: u64,
 }
 
-/// The state of an instance after a rejection: unchanged.
+/// The state, revision and version that an instance had when a command for it was rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstanceState {
     /// The current state of the instance.

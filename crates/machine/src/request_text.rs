@@ -2,7 +2,7 @@
 
 use quorate_replica::request::RequestId;
 
-/// The text form of a request id in the history: `<32 hex digits>:<sequence>`, or the key.
+/// Formats a request id for the history. A session request becomes `<32 hex digits>:<sequence>`; an idempotency key is used as it is.
 pub(crate) fn text_of(request: &RequestId) -> String {
     match request {
         RequestId::Session { session, sequence, .. } => {
@@ -27,7 +27,7 @@ pub(crate) fn text_of(request: &RequestId) -> String {
 const HEX: &[u8; 16] = b"0123456789abcdef";
 /// The length of a session id in hex digits.
 const SESSION_DIGITS: usize = 32;
-/// The most decimal digits of a sequence.
+/// The maximum number of decimal digits in a sequence number (`u64`).
 const SEQUENCE_DIGITS_MAX: usize = 20;
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
-//! A sorted map with cheap copies. The entries are in chunks, and copies share a chunk until one of them changes it. A snapshot takes such a copy while
-//! commands wait. With a million instances this takes 0.25 ms instead of 143 ms for a plain map. The first change of a chunk afterwards takes 65 µs longer.
+//! A sorted copy-on-write map: clones share each chunk of entries until one clone changes it. Cloning must be fast, because no command is applied
+//! while a snapshot clones the map. With a million instances, a clone takes 0.25 ms instead of 143 ms for a plain map. In return, the first change of
+//! each shared chunk takes 65 µs longer.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,8 +9,8 @@ use std::sync::Arc;
 /// A sorted map that is cheap to clone: clones share their chunks of entries (copy-on-write).
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMap<V> {
-    /// The chunks by the lowest id that they may have. Invariant: the first chunk has the empty id as its key. Each chunk has the ids from its key up to the
-    /// next key, and at most `CHUNK_LEN_MAX` of them.
+    /// The chunks of entries. Each chunk covers the ids from its key (inclusive) to the key of the next chunk (exclusive).
+    /// Invariant: the first key is the empty string, and a chunk has at most `CHUNK_LEN_MAX` entries.
     chunks: BTreeMap<Arc<str>, Arc<BTreeMap<Arc<str>, V>>>,
     /// The number of entries. Invariant: the sum over the chunks.
     len: usize,
@@ -95,7 +96,7 @@ impl<V: Clone + PartialEq> PartialEq for SharedMap<V> {
 
 impl<V: Clone + Eq> Eq for SharedMap<V> {}
 
-/// The range up to this id, included.
+/// The range of all ids up to and including `id`.
 fn up_to(id: &str) -> (Bound<&str>, Bound<&str>) {
     (Bound::Unbounded, Bound::Included(id))
 }
@@ -161,7 +162,7 @@ mod tests {
         assert!(rebuilt == copy, "however it is cut into chunks");
     }
 
-    /// Commands wait while the map is copied, so the copy must not touch each entry.
+    /// A clone must share the chunks instead of copying every entry, because no command is applied while a snapshot clones the map.
     #[test]
     fn a_copy_shares_all_chunks_and_a_change_copies_one() {
         let mut map = SharedMap::default();

@@ -1,8 +1,8 @@
-//! Signed proposals. The command is the signed text and the signature, and the registry reads the proposal from the text. So a node that forwards or logs
-//! the command can change no part of it, and the history keeps the proof.
+//! Signed proposals. The command consists only of a JSON text and its signature, and the registry reads the proposal from that text.
+//! So no node can change the proposal unnoticed. The history keeps the text and the signature as proof.
 //!
-//! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every node. Only `apply` checks for expiry and
-//! duplicates, so a retry that arrives after the expiry still gets the original reply.
+//! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every node. Only `apply` checks for expiry and replays.
+//! A retry gets the stored reply without reaching `apply`, even after the signature has expired.
 
 use quorate_api::access::Role;
 use quorate_api::header::check_key;
@@ -72,7 +72,7 @@ pub enum SignatureFault {
     /// The signature has expired.
     #[error("the time limit of the signature has passed: sign the proposal again")]
     Expired,
-    /// The request id does not belong to the signed text.
+    /// The request id of the command differs from the id that is derived from the signer and the signed idempotency key.
     #[error("the request id is not the signed one: send the proposal through the HTTP interface")]
     OtherRequest,
     /// A replay: the history of the instance already contains the same signed text.

@@ -132,10 +132,10 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
     }
 }
 
-/// The number of definitions and instances in a snapshot, from its last bytes: they are the end record. `None` if
-/// there is none.
+/// Reads the numbers of definitions and instances from the end record of a snapshot. `None` if `last_bytes` does not end with such a record.
 pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
-    // Try each possible length of the end record. A shorter length cannot match: its prefix has three zero bytes in a row, the record does not.
+    // The length of the end record is unknown, so try each length until the four bytes before the record encode that length.
+    // A false match inside the record is impossible: a small length prefix has three zero bytes in a row, and the record never has.
     (0..=last_bytes.len().checked_sub(4)?).find_map(|length| {
         let (prefix, record) = last_bytes[last_bytes.len().checked_sub(length + 4)?..].split_at(4);
         if prefix != u32::try_from(length).ok()?.to_le_bytes() {
@@ -228,7 +228,7 @@ fn read_record(source: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<()> {
         return Err(damaged("a record is too long"));
     }
     buffer.clear();
-    // The buffer grows with the bytes that are read, not with the announced length.
+    // Do not allocate `length` bytes in advance: in a damaged snapshot, the length may be wrong.
     let read = source.take(u64::from(length)).read_to_end(buffer)?;
     if read as u64 == u64::from(length) { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
@@ -281,12 +281,12 @@ fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
     }
 }
 
-// The codes of transitions that no event has caused. They are above the codes of all events.
+// Snapshots store the cause of a transition as a number. These causes are not events, so their numbers are above all event numbers.
 const TIMEOUT: u64 = 1 << 16 | 1;
 const FORCE: u64 = 1 << 16 | 2;
 const MIGRATION: u64 = 1 << 16 | 3;
 
-/// Checks the numbers of states and events against their definitions.
+/// Validates data from a snapshot: each state id and event id must exist in the machine's definition.
 struct Places<'a> {
     machine: &'a Machine,
 }

@@ -1,7 +1,7 @@
 //! "Did you mean": the most similar name, by edit distance.
 
-/// The candidate that is most similar to `word`, ignoring case. There may be one edit for each three characters, and at most three edits. Among equally
-/// similar candidates the first one wins.
+/// Returns the candidate that is most similar to `word`, ignoring case; the first candidate wins a tie.
+/// The edit distance must be at most a third of the word's length (rounded up), and at most 3.
 pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word: Vec<char> = word.chars().flat_map(char::to_lowercase).take(WORD_CHARS_MAX + 1).collect();
     if word.is_empty() || word.len() > WORD_CHARS_MAX {
@@ -23,11 +23,11 @@ pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str
     best.map(|(_, candidate)| candidate)
 }
 
-/// The number of edits (insert, delete, replace, swap two neighbours) between two words whose lengths differ by at most `edits_max`. A result above
-/// `edits_max` is not exact.
+/// Computes the edit distance of two words; an edit is an insertion, a deletion, a replacement or a swap of neighbours.
+/// Their lengths must differ by at most `edits_max`. A result above `edits_max` only means "too different".
 ///
-/// Nodes compare names when they apply a proposal, so this must be quick. It looks only at cells that are at most `edits_max` beside the diagonal
-/// of the table, and ends as soon as two rows show only larger numbers.
+/// This runs in `apply`, so it must be fast. It fills only the cells of the distance table that are within `edits_max` of the diagonal, and stops
+/// when all values in two consecutive rows exceed `edits_max`.
 fn distance(a: &[char], b: &[char], edits_max: usize) -> usize {
     let many = edits_max + 1;
     let mut two_back = [many; ROW_LEN];

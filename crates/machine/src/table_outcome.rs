@@ -5,15 +5,15 @@
 pub enum TableOutcome {
     /// The change was applied, or the table already had the requested content.
     Done,
-    /// There is another principal with this name or this token.
+    /// The name or the token of the new principal is already in use, or the principal already has a different public key.
     Exists,
-    /// There is no principal or hook with this name.
+    /// No principal or hook has the requested name, or a hook's progress report is outdated.
     Unknown,
-    /// The table is full.
+    /// The maximum number of principals or hooks is reached.
     LimitReached {
         /// The maximum number of entries in the table.
         len_max: usize,
     },
-    /// The command is invalid, or the cluster does not have the table yet. The caller should have checked this.
+    /// The command is invalid, or the feature level of the cluster is too low for it. The caller should check both before proposing.
     Invalid,
 }

@@ -55,19 +55,21 @@ impl Registry {
         let instance = machine.instances.get(&id).expect("it has just moved");
         let values = fields::to_json(machine.definition_of(instance).context(), &instance.context);
         let context = serde_json::Value::Object(values).to_string();
-        // Omit a large context: the cluster keeps replies for retries, and a large reply would evict others early.
+        // Leave a large context out of the reply. Replies are cached for retries, and a large reply would evict other replies early.
         let context = Some(context).filter(|context| context.len() <= CONTEXT_BYTES_MAX);
         Reply::Taken(TakenReply { machine: name.to_string(), id: id.to_string(), committed, context })
     }
 
-    /// Whether a `Take` command would now get an instance or a rejection. A waiting request checks this first, to avoid useless log entries.
+    /// Returns false if a `Take` command would now find no instance, and true if it would succeed or be rejected.
+    /// A request that waits for an instance calls this before proposing, to avoid useless log entries.
     pub fn would_take(&self, take: &Take, actor: Option<&str>, now_ms: u64) -> bool {
         let refused =
             self.machines.get(take.machine.as_str()).is_none_or(|machine| refusal(machine, take).is_some());
         refused || !matches!(self.candidate(take, actor, now_ms), Ok(None))
     }
 
-    /// The oldest instance for which the event is possible, with its next state. An error if the search costs too much.
+    /// Selects the instance for a `Take` command: among those that match and accept the event, the earliest to enter the state.
+    /// Also returns its transition. Fails if the search exceeds the evaluation budget.
     fn candidate(&self, take: &Take, actor: Option<&str>, now_ms: u64) -> Result<Option<Candidate>, Reason> {
         let Some(machine) = self.machines.get(take.machine.as_str()) else { return Ok(None) };
         let states = machine.places(&take.state);
@@ -147,7 +149,7 @@ impl Registry {
     }
 }
 
-/// The reason why a `Take` command can never get an instance.
+/// Checks whether a `Take` command would fail for every instance, for example because its event is unknown. If so, returns the reason.
 fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
     let (latest, Take { state, event, condition, .. }) = (machine.latest(), take);
     if let Err(what) = Condition::new(condition.as_deref(), machine, 0) {
@@ -161,7 +163,7 @@ fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
         let close = did_you_mean(event, latest.events().take(SUGGESTIONS_FROM_MAX)).map(str::to_owned);
         return Some(Reason::UnknownEvent { event: event.clone(), close });
     };
-    // Older versions may handle the event differently, so do not refuse while they have instances in the state.
+    // The check below uses only the newest definition. Skip it if the state has instances of older versions, which may accept the event.
     if places.iter().any(|(version, _)| *version != latest.version()) {
         return None;
     }
@@ -174,7 +176,7 @@ fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
 }
 
 impl Machine {
-    /// The (version, state) pairs that have instances in a state with this name.
+    /// Looks up the state name `state` in each version of the machine. Returns the (version, state id) pairs that have instances.
     pub(crate) fn places(&self, state: &str) -> Vec<(u64, StateId)> {
         let place = |(version, counts): (&u64, &Vec<u64>)| {
             let state = self.versions.get(version)?.state(state)?;

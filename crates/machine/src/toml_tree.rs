@@ -6,7 +6,8 @@ use toml::de::{DeTable, DeValue};
 use crate::diagnostic::{Report, Span};
 use crate::value::{DEPTH_MAX, Item, Member, Trail, Value};
 
-/// Parses a TOML document. `None` after a syntax error, because a partial tree would cause false errors. Duplicate keys are only reported.
+/// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree would report misleading faults.
+/// A duplicate key is reported as a fault, but the tree is still returned.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     let (document, errors) = DeTable::parse_recoverable(source);
     let mut whole = true;

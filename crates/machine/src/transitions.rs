@@ -175,7 +175,7 @@ impl States<'_, '_> {
         assignments
     }
 
-    /// Parses an expression that must have the type `wanted`. Null is accepted too, for optional fields.
+    /// Parses an expression that must have the type `wanted`. `null` is accepted too, so that an assignment can clear an optional field.
     fn expression(
         &mut self,
         item: &Item,
@@ -294,7 +294,7 @@ impl States<'_, '_> {
                 self.report.fault(timeout.item.span, &timeout_path, message, None);
                 None
             }
-            // Report `15` and `15 min` as invalid durations. Parsed as expressions, they would mean 15 ms and a syntax error.
+            // Texts like `15` or `15 min` are mistyped durations. Do not parse them as expressions: `15` would silently mean 15 ms.
             None if text.starts_with(|c: char| c.is_ascii_digit())
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.') =>
             {

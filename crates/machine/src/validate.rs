@@ -1,7 +1,7 @@
-//! The rules for a valid definition. They turn the tree of the source into a draft and report every fault. Warnings are in `lint.rs`.
+//! Validates a definition: converts its syntax tree into a `Draft` and reports every fault. Warnings are in `lint.rs`.
 //!
-//! Every node also checks these rules when it applies a definition, so all nodes must have the same rules. If a later version refuses more, it needs a higher
-//! feature level, or a warning in place of the fault.
+//! Every node repeats the validation when it applies a definition, so all nodes must have the same rules.
+//! A stricter rule in a later release must therefore depend on a new feature level, or give only a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +68,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     })
 }
 
-/// The declared payloads, by event.
+/// Reads the `events` section of a definition. Returns the declared payload fields of each event, by event name.
 fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Field>> {
     let Some(events) = find(members, "events") else { return BTreeMap::new() };
     let declared = object(&events.item, "events", report).unwrap_or_default();
@@ -150,7 +150,7 @@ fn initial(
         return None;
     };
     let name = string(&found.item, "initial", report)?;
-    // If `states` is missing, that fault was reported already.
+    // If the definition has no `states`, that fault was already reported. Do not also report `initial` as an unknown state.
     if states.is_some() && !names.clone().any(|state| state == name) {
         let message = format!("`initial` names the unknown state {}", shown(name));
         let hint = report.suggestion(name, names);
@@ -231,7 +231,7 @@ fn states(
     Some(Parts { on, states: drafts, migration })
 }
 
-/// Reads states and transitions.
+/// Reads and validates the states and transitions in the source of a definition.
 pub(crate) struct States<'a, 'r> {
     /// The possible targets of transitions.
     pub(crate) names: BTreeSet<&'a str>,

@@ -49,7 +49,7 @@ pub(crate) struct Fields<'a> {
 
 /// All field numbers that this version knows are below this value.
 const FIELDS: usize = 16;
-/// From this number on, unknown fields are skipped.
+/// The decoder skips unknown fields with this field number or a higher one. An unknown field with a lower number is an error.
 const SKIPPABLE: u8 = 64;
 
 impl<'a> Fields<'a> {
@@ -106,7 +106,7 @@ impl<'a> Fields<'a> {
         self.optional(number).map(as_number).transpose()
     }
 
-    /// Refuses fields that were not read.
+    /// Finishes decoding. Fails if the message has an unexpected field, which the caller has not read.
     pub(crate) fn end(self) -> Result<(), DecodeError> {
         match self.fields.iter().position(Option::is_some) {
             None => Ok(()),

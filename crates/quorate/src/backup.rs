@@ -23,7 +23,7 @@ use crate::node::Node;
 /// backups.
 pub struct Backup {
     file: SnapshotFile<RealDisk>,
-    /// The number of the next part.
+    /// The index of the next part of the backup file that the iterator returns.
     next: u64,
     inbox: mpsc::Sender<Mail>,
     _permit: OwnedSemaphorePermit,
@@ -35,7 +35,7 @@ pub enum BackupError {
     /// Another backup is being read from this node.
     #[error("another backup is being read from this node: try again when it has ended, or ask another node")]
     UnderWay,
-    /// No leader has confirmed which writes the backup must hold.
+    /// The linearizable read that determines which writes the backup must include has failed.
     #[error("{0}")]
     Read(#[from] ReadError),
     /// The node could not write a snapshot.
@@ -119,7 +119,7 @@ impl Backup {
         self.file.meta().last
     }
 
-    /// The size of the file in bytes.
+    /// The size of the backup file in bytes.
     pub fn bytes(&self) -> u64 {
         self.file.name().bytes
     }
@@ -146,7 +146,7 @@ fn newest(disk: &RealDisk, options: &SnapshotOptions) -> Result<SnapshotFile<Rea
     for _ in 0..OPEN_TRIES {
         match SnapshotFile::newest(disk, options) {
             Ok(Some(file)) => return Ok(file),
-            // A newer snapshot has replaced this one since the folder was listed.
+            // The snapshot file was replaced by a newer one between listing the folder and opening the file. Try again.
             Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
             Ok(None) => break,
             Err(error) => {
@@ -158,11 +158,11 @@ fn newest(disk: &RealDisk, options: &SnapshotOptions) -> Result<SnapshotFile<Rea
     Err(reason)
 }
 
-/// Requests a new snapshot, because the newest one is damaged. If the inbox is full, the next backup finds the damage
-/// again.
+/// Asks the main loop for a new snapshot, because the newest one is damaged. If the loop's inbox is full, the request is
+/// dropped; the next backup then finds the same damage and asks again.
 fn replace_snapshot(inbox: &mpsc::Sender<Mail>) {
     let _ = inbox.try_send(Mail::Done(Input::SnapshotWanted { through: Index(u64::MAX) }));
 }
 
-/// How often a backup tries to open the newest snapshot, which may be replaced meanwhile. That happens at most every few seconds.
+/// How many times a backup tries to open the newest snapshot. An attempt fails if the node replaces the snapshot at that moment, which is rare.
 const OPEN_TRIES: usize = 3;

@@ -32,7 +32,7 @@ impl Clock {
         self.skipped += count;
     }
 
-    /// The time at which the clock reaches this tick; at most a minute away.
+    /// Returns the instant at which the tick count reaches `ticks`, capped at one minute from now.
     pub(crate) fn at_tick(&self, ticks: u64) -> Instant {
         let tick_us = u64::try_from(self.tick.as_micros()).unwrap_or(u64::MAX);
         let since_start = Duration::from_micros(tick_us.saturating_mul(ticks.saturating_add(self.skipped)));
@@ -40,8 +40,8 @@ impl Clock {
         self.start.checked_add(since_start).map_or(farthest, |wanted| wanted.min(farthest))
     }
 
-    /// Microseconds since the start. This clock never goes back, and it counts the time in which the process was
-    /// suspended or the machine slept, because a lease expires meanwhile.
+    /// Returns the microseconds since the node started; the value never decreases. It includes the time in which the process
+    /// was suspended or the machine slept, because a leader lease must also expire during that time.
     pub(crate) fn monotonic_us(&self) -> u64 {
         steady_us().saturating_sub(self.steady_start_us)
     }

@@ -19,24 +19,22 @@ pub struct Config {
     /// The priority of this node as a leader, from 0 to 100. When the cluster is idle, the leadership moves to a
     /// healthy, up-to-date voter of higher priority. A node of priority 0 leads only while no other node can.
     pub priority: u8,
-    /// A proposal without an answer fails after this time with `TimedOut`, or with `NoLeader` if it never left the
-    /// node. Values above 30 seconds count as 30, because a node retries a proposal only as long as the cluster
-    /// certainly remembers its key.
+    /// A proposal without an answer fails after this time with `TimedOut`, or with `NoLeader` if it never left the node. The value is capped at 30
+    /// seconds: after that, the cluster may have forgotten the idempotency key, and a retry by the node could apply the command twice.
     pub proposal_timeout: Duration,
     /// A read that no quorum has confirmed fails after this time with `TimedOut`.
     pub read_timeout: Duration,
     /// How the leader confirms that a linearizable read misses no write.
     pub reads: Reads,
-    /// With [`Reads::Lease`]: by how many percent the clock of one node may run faster than that of another, from 1
-    /// to 100. The other voters promise to vote for no other node for an election timeout; the leader relies on
-    /// `election_timeout / (1 + this)`, less a millisecond. If the clocks differ by more, a read may miss the newest
-    /// writes; nothing else goes wrong.
+    /// With [`Reads::Lease`]: by how many percent the clock of one node may run faster than that of another, from 1 to 100.
+    /// To allow for this drift, the leader shortens its lease to `election_timeout / (1 + percent / 100)`, minus a
+    /// millisecond. If the real drift is larger, a read may miss the newest writes; nothing else goes wrong.
     pub clock_drift_max_percent: u64,
     /// How many inputs may wait for the loop. Above that callers get `Overloaded`, and peers are read more slowly.
     pub inbox_len_max: usize,
     /// How many bytes of commands may wait for the loop. Above that callers get `Overloaded`.
     pub inbox_bytes_max: usize,
-    /// How many inputs one turn of the loop takes. They share one write to the disk.
+    /// The most inputs (proposals, messages and so on) that the node's main loop handles in one turn. The inputs of a turn share one disk write.
     pub turn_len_max: usize,
     /// The largest command in bytes.
     pub command_bytes_max: usize,
@@ -57,27 +55,25 @@ pub struct Config {
     /// The size of a log file in bytes. The space is reserved when the file is created. When a file is half full, the node may
     /// create the next one.
     pub segment_bytes: u64,
-    /// The node takes a snapshot after this many bytes of log, or after as many as the last snapshot has, if that is
-    /// more.
+    /// The node takes a snapshot when the log has grown by this many bytes, or by the size of the last snapshot if that is larger.
     pub snapshot_log_bytes_min: u64,
-    /// The node also takes a snapshot after this many entries, if they have at least a quarter of the bytes of the
-    /// last snapshot.
+    /// A second trigger for snapshots: the log has grown by this many entries, and their total size is at least a quarter of
+    /// the last snapshot's size.
     pub snapshot_entries_min: u64,
     /// How many bytes of snapshots this node sends in a second, to all peers together.
     pub snapshot_send_bytes_per_second: u64,
     /// The size of the pieces in which a snapshot is checked and sent, in bytes.
     pub snapshot_piece_bytes: usize,
-    /// How far the timestamps of entries may differ from the wall clocks of a quorum. Safety does not depend on timestamps. The default of a second
-    /// covers ten heartbeats (the largest expected age of a clock reading from a peer), and is a hundred times the difference of synchronised clocks.
-    /// A clock that differs by more is logged, with advice.
+    /// How far the timestamps of entries may differ from the wall clocks of a quorum. A clock that differs by more causes a
+    /// warning. Safety does not depend on timestamps. The default is one second, because the time that a peer last reported
+    /// may be up to ten heartbeats old. Synchronised clocks differ about a hundred times less.
     pub clock_skew_max: Duration,
-    /// The newest version of the wire format that this node speaks. Each connection uses the newest version of both
-    /// sides, so an upgrade needs no change of this setting. With a lower value the node behaves towards its peers
-    /// like one of an older release.
+    /// The newest version of the wire format that this node offers. Each connection uses the newest version that both sides support, so an upgrade
+    /// needs no change of this setting. A lower value makes the node talk to its peers like an older release.
     pub wire_version_max: u16,
-    /// The highest feature level that this node reports, if it is lower than that of its state machine
-    /// ([`StateMachine::feature_level_max`](crate::StateMachine::feature_level_max)). The leader raises the level of
-    /// the cluster only when each member reports a higher one. Until then all nodes can return to the older release.
+    /// Caps the feature level that this node reports to the leader; the default is
+    /// [`StateMachine::feature_level_max`](crate::StateMachine::feature_level_max). Use the cap to keep a downgrade possible: the leader raises the
+    /// cluster's level only when all members report a higher level, and until then all nodes can return to the older release.
     pub feature_level_max: Option<u16>,
     /// Like `feature_level_max`, but for the feature level of the Quorate library itself, not that of the state machine.
     pub engine_level_max: Option<u16>,
@@ -235,8 +231,8 @@ impl Config {
         ]
     }
 
-    /// The settings of leases, if they are used. A promise lasts for the shortest election timeout, so it never
-    /// delays an election.
+    /// Returns the settings for read leases; `None` if leases are off. A follower promises the leader not to vote for
+    /// another node. The promise lasts only for the minimum election timeout, so it never delays an election.
     pub(crate) fn lease(&self) -> Option<LeaseConfig> {
         let promise = self.duration_of(self.ticks(self.election_timeout));
         let promise_us = u64::try_from(promise.as_micros()).unwrap_or(u64::MAX);
@@ -261,18 +257,18 @@ impl Config {
     }
 }
 
-/// The largest valid `command_bytes_max` and `append_bytes_max`: half of a frame, because the last command of a batch
-/// may exceed the limit of the batch. An entry that does not fit into a frame could never be replicated.
+/// The largest valid `command_bytes_max` and `append_bytes_max`: half the size limit of a network frame. A batch of entries
+/// may exceed `append_bytes_max` by one command, and must still fit into one frame to be replicated.
 const COMMAND_BYTES_CAP: usize = 8 << 20;
 /// The largest valid `uncommitted_bytes_max` and `inflight_bytes_max`.
 const WRITE_BYTES_CAP: usize = 256 << 20;
 /// The largest valid `snapshot_piece_bytes`.
 const SNAPSHOT_PIECE_BYTES_CAP: usize = 4 << 20;
-/// The largest valid `segment_bytes`: recovery refuses longer files.
+/// The largest valid `segment_bytes`. A starting node refuses to open larger log files.
 const SEGMENT_BYTES_CAP: u64 = 1 << 30;
 /// The longest valid timeout for callers: sums of ticks must not overflow.
 const TIMEOUT_CAP: Duration = Duration::from_secs(24 * 60 * 60);
-/// The space of a segment that commands cannot use.
+/// The number of bytes in a log segment that are set aside for overhead, and are not available for commands.
 const SEGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 
 #[cfg(test)]

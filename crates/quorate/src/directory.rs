@@ -1,5 +1,5 @@
-//! The addresses of the other nodes: from the settings, from the membership, and from peers that name newer nodes. A
-//! node that joins knows no address; the first member that connects sends all of them.
+//! The address book of a node. Addresses come from the settings, from the membership, and from peers, which may know members that are not in this
+//! node's log yet. A joining node starts without addresses; the first member that connects to it sends them all.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +7,31 @@ use quorate_core::entry::Membership;
 use quorate_core::membership::{ADDRESS_BYTES_MAX, MEMBERS_COUNT_MAX};
 use quorate_core::types::NodeId;
 
-/// The known addresses.
+/// The address book in which this node looks up its peers.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     /// The id of this node.
     node: Option<NodeId>,
     /// The addresses in the settings.
     settings: BTreeMap<NodeId, String>,
-    /// Addresses that peers sent, of nodes with higher ids than any id in this node's log.
+    /// Addresses that peers sent for new members that this node does not know yet: their ids are higher than all node ids in its log.
     introduced: BTreeMap<NodeId, String>,
 }
 
 impl Directory {
-    /// A directory with the addresses in the settings.
+    /// Creates the address book of `node`, with the peer addresses from the settings.
     pub(crate) fn new(node: NodeId, settings: BTreeMap<NodeId, String>) -> Directory {
         Directory { node: Some(node), settings, introduced: BTreeMap::new() }
     }
 
-    /// The nodes to connect to, with their addresses: the other members, and newer nodes that peers named.
+    /// Returns the nodes to connect to, with their addresses: the other members, and new members that this node knows only from its peers.
     pub(crate) fn others(&self, membership: &Membership) -> BTreeMap<NodeId, String> {
         let newer = self.introduced.keys().copied().filter(|node| node.get() > membership.id_last());
         let all = membership.members().into_iter().chain(newer).filter(|node| Some(*node) != self.node);
         all.filter_map(|node| Some((node, self.address(membership, node)?.to_owned()))).collect()
     }
 
-    /// The addresses of all members, for a peer.
+    /// Returns the addresses of all members, to be sent to a peer that may not know them.
     pub(crate) fn introduction(&self, membership: &Membership) -> Vec<(NodeId, String)> {
         let members = membership.members().into_iter();
         members.filter_map(|node| Some((node, self.address(membership, node)?.to_owned()))).collect()

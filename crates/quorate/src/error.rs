@@ -28,7 +28,7 @@ pub enum StartError {
         /// Why the directory cannot be used.
         source: LogError,
     },
-    /// The operating system refused a thread or random bytes.
+    /// The operating system did not provide a resource, such as a thread or random bytes.
     #[error("the system refused {what}: {source}")]
     System {
         /// The resource that was refused.
@@ -65,9 +65,8 @@ pub enum NodeError {
         /// The name of the thread whose queue is full.
         part: &'static str,
     },
-    /// The cluster uses a feature level or a snapshot format that this binary does not understand. The node stopped
-    /// before it applied or installed anything of it, and nothing is lost: start the node with the binary of the
-    /// other nodes.
+    /// The cluster uses a feature level or a snapshot format that this binary does not understand. The node stopped before
+    /// it applied or installed the newer data, so nothing is lost. Start the node with the same binary as the other nodes.
     #[error("the binary of this node is too old, so the node stopped: {0}")]
     TooNew(String),
     /// The state of this node differs from that of a quorum after the same entries, and must not be used. Start the
@@ -82,7 +81,7 @@ pub enum NodeError {
          Correct that. A snapshot may keep the wrong state: then remove this node and add a new one with an empty directory"
     )]
     Diverged {
-        /// The index at which the difference was noticed. Its cause is earlier.
+        /// The log index at which the states were found to differ. They may have diverged at an earlier entry.
         index: u64,
         /// The nodes whose state differs from the state of this node.
         peers: Vec<u64>,

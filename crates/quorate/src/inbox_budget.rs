@@ -1,11 +1,10 @@
-//! Limits the bytes of the commands that a node holds for its callers. The number of waiting inputs does not bound
-//! the memory, because a command may have a mebibyte. The thread of the caller checks the limit, so that the loop
-//! spends no time on commands that it would refuse.
+//! Limits the total size of the commands that a node holds for its callers. Limiting only their number would allow too much memory, because one
+//! command can be as large as a mebibyte. The caller's thread checks the limit, so that refused commands cost the main loop no time.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The bytes of the callers' commands in the inbox, and of those that wait in the node for their answers. Commands
-/// from peers are not counted here: their sender limits them, and so does the budget of their connection.
+/// Counts and limits the bytes of local callers' commands that are in the inbox or wait for an answer. Commands that peers
+/// forward are not counted: the sending node and the connection have their own limits.
 #[derive(Debug)]
 pub(crate) struct InboxBudget {
     /// The bytes of the commands in the inbox.
@@ -25,8 +24,8 @@ impl InboxBudget {
 
     /// Reserves `bytes` of the budget for a command. Returns false and reserves nothing if the command does not fit.
     pub(crate) fn take(&self, bytes: usize) -> bool {
-        // No other memory depends on this sum, so relaxed ordering is sufficient. The sum cannot overflow, because
-        // each refused caller takes at most the largest command and returns it at once.
+        // Relaxed ordering is enough, because the byte counter guards no other data. The counter cannot overflow: a caller
+        // that exceeds the limit adds the size of only one command, and subtracts it again at once.
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let all = before.saturating_add(bytes);
         let pending = self.pending_bytes.load(Ordering::Relaxed);
@@ -43,8 +42,8 @@ impl InboxBudget {
         assert!(before >= bytes, "only what was taken from the inbox's budget is given back");
     }
 
-    /// Called at the end of a turn that has taken `taken` bytes out of the inbox. `pending_bytes` is stored first, so
-    /// that a command which moves from the inbox to the waiting ones is never missing in the sum.
+    /// Updates the counters after the main loop has taken `taken` bytes of commands out of the inbox. `pending_bytes` is the size of all commands
+    /// that now wait for an answer. It is stored before the inbox counter is reduced, so that every command is always in at least one counter.
     pub(crate) fn end_turn(&self, taken: usize, pending_bytes: usize) {
         self.pending_bytes.store(pending_bytes, Ordering::Relaxed);
         self.give_back(taken);

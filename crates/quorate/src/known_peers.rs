@@ -1,5 +1,5 @@
-//! The files NODE and PEERS of a running node: the identity that it shows to its peers, and the check that a peer is
-//! the same node as before. They are used only in handshakes, so the locks cost nothing.
+//! Identity checks between nodes, based on the files NODE and PEERS. A node presents its own identity to its peers, and checks that each peer is the
+//! same node as before. Only handshakes need this data, so its locks do not slow down other traffic.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,7 +10,7 @@ use quorate_transport::{Opener, PeerFault, Shown};
 use crate::error::StartError;
 use crate::peers::KnownMembers;
 
-/// The files NODE and PEERS of a running node.
+/// The identity of this node and the identities of its peers, as stored in the files NODE and PEERS.
 pub(crate) struct KnownPeers {
     identity: Mutex<Identity<RealDisk>>,
     /// The id of this node's current start. It has a lock of its own, because `identity` stays locked while a file is written.
@@ -23,12 +23,13 @@ impl KnownPeers {
         KnownPeers { start: Mutex::new(identity.start()), identity: Mutex::new(identity), welcome }
     }
 
-    /// The current start of this node.
+    /// Returns the id of this node's current start. Each restart gets a new id.
     pub(crate) fn start(&self) -> StartId {
         *self.start.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks whether this node accepts a connection with `peer`. Stores a member's incarnation and newest start in the file PEERS.
+    /// Checks whether this node accepts a connection with `peer`. For a member, stores the incarnation (the random id of its
+    /// data folder) and the id of its latest start in the file PEERS.
     pub(crate) fn check(&self, peer: NodeId, shown: Shown, opener: Opener) -> Result<(), PeerFault> {
         if !self.welcome.admits(peer) {
             return Err(PeerFault::UnknownNode);
@@ -36,8 +37,8 @@ impl KnownPeers {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let is_trusted = opener == Opener::ThisNode && self.welcome.names(peer);
         if !is_trusted && identity.known_incarnation(peer).is_none() {
-            // Accept the peer without storing it. Entries in PEERS are permanent, and any process can claim the id of a future member. So only
-            // members that this node has connected to, at the address in the log or the settings, are stored.
+            // Accept the peer, but do not store its identity: an impostor could claim the id of a future member and so lock that member out for ever.
+            // An identity is first stored when this node itself connects to a member, at the address from the log or the settings.
             return Ok(());
         }
         match identity.remember(peer, shown.incarnation, shown.start) {
@@ -48,7 +49,7 @@ impl KnownPeers {
         }
     }
 
-    /// Gives this node a new start number above `known`, and stores it on disk.
+    /// Raises this node's start number (its count of starts) above `known`, the number that a peer remembers, and stores the new number on disk.
     pub(crate) fn start_above(&self, known: u64) -> Result<(), StartError> {
         #[expect(clippy::cast_possible_truncation, reason = "any 64 of the random bits make a value")]
         let value = random_u128()? as u64;
@@ -64,7 +65,7 @@ impl KnownPeers {
     }
 }
 
-/// 128 random bits from the operating system, for an incarnation, a start or a session.
+/// Returns 128 random bits from the operating system, for unique ids such as a session id.
 pub(crate) fn random_u128() -> Result<u128, StartError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| StartError::System {

@@ -23,25 +23,25 @@ pub(crate) enum Mail {
     Propose(ProposalMail),
     /// A linearizable read of a caller.
     Read(ReadMail),
-    /// A read of the local, possibly stale state. The loop sends the time since the last contact with a leader on the channel.
+    /// A read of the local, possibly stale state. Through the channel, the main loop reports how long ago this node last heard from a leader.
     ReadStale(ReadMail, oneshot::Sender<Option<Duration>>),
     /// Messages of a peer, in order. Dropping `room` returns their bytes to the transport's budget for inbound messages.
     Received { from: NodeId, messages: Vec<PeerMessage>, room: Room },
-    /// A result of another thread: a write, a batch or a read is complete, or messages to a peer were lost.
+    /// A report from another thread, for example: a log write is durable, entries were applied or fetched, or messages to a peer were lost.
     Done(Input),
     /// A request of an operator to the cluster.
     Cluster(ClusterMail),
     /// A link event that the loop ignores, such as a reconnect of the snapshot link: the replica requests missing pieces again anyway.
     Nothing,
-    /// The link to this peer is connected, and the peer has accepted the start with this number. Earlier messages may
-    /// be lost.
+    /// The link to the given peer has connected; messages sent earlier may be lost. The `u64` is this node's start number
+    /// (its count of starts), which the peer accepted in the handshake.
     Linked(NodeId, u64),
     /// A caller asks for the status of all members.
     AskStatus(StatusAnswers),
 }
 
 impl Mail {
-    /// How many bytes of the inbox budget the item has taken.
+    /// Returns the bytes that this item counts against the inbox's size limit: the command size for a proposal, otherwise 0.
     pub(crate) fn command_bytes(&self) -> usize {
         match self {
             Mail::Propose(proposal) => proposal.command.body.len(),
@@ -63,7 +63,7 @@ pub(crate) fn report(inbox: &mpsc::Sender<Mail>, mail: Mail) {
     let _ = inbox.blocking_send(mail);
 }
 
-/// The channel for the answers of the other members. It is closed when the caller stops waiting.
+/// The channel that delivers each member's status to a caller of `cluster_status`. It is closed when the caller stops waiting.
 pub(crate) type StatusAnswers = mpsc::Sender<(u64, Result<NodeStatus, StatusError>)>;
 
 /// A proposal and the channel for its answer. If the channel is dropped, the caller learns that the node has stopped.
@@ -101,8 +101,8 @@ pub(crate) struct AppliedPosition {
 pub(crate) type ReadAnswer<T> = oneshot::Receiver<Result<std::thread::Result<T>, ReadError>>;
 
 impl ReadMail {
-    /// A read of a state machine of type `S`, and the receiver of its result. The permit is released when the read
-    /// has run, was refused, or is dropped.
+    /// Wraps the closure `read` as an inbox item, and also returns the receiver for its result. `permit` counts the read
+    /// against the limit of concurrent reads until the read has run, is refused, or is dropped.
     pub(crate) fn new<S: 'static, T: Send + 'static>(
         read: impl FnOnce(&S, AppliedPosition) -> T + Send + 'static,
         permit: OwnedSemaphorePermit,
@@ -112,7 +112,7 @@ impl ReadMail {
             let _permit = permit;
             let result = state.map(|(state, place)| {
                 let state = state.downcast_ref::<S>().expect("a node has one type of state machine");
-                // The closure belongs to the caller: its panic is passed to the caller and does not stop the applier.
+                // Catch a panic in the application's read closure and pass it to the caller, so that it does not stop the applier thread.
                 catch_unwind(AssertUnwindSafe(|| read(state, place)))
             });
             // The caller may have stopped waiting.

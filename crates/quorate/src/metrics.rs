@@ -1,5 +1,5 @@
-//! The metrics of a node with their names, units and buckets. The names do not change. The replica counts
-//! per-proposal numbers without locks and atomics, and publishes them with its status.
+//! The metrics of a node with their names, units and buckets. The names are stable. Metrics that change with every proposal
+//! are counted inside the replica, which needs no locks or atomics, and are published with the node's status.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use quorate_replica::status::Histogram;
 
 use crate::status::Published;
 
-/// A histogram that one thread updates and others read. For events that occur once for a batch, like an fsync.
+/// A histogram that one thread updates and others read. Use it for events that occur once per batch (such as an fsync), not once per proposal.
 #[derive(Debug, Default)]
 pub struct SharedHistogram {
     buckets: [AtomicU64; Histogram::BUCKETS],
@@ -41,12 +41,13 @@ impl SharedHistogram {
 /// A sliding window over a histogram of durations, for the status of the node: a disk that was slow a week ago may be fast now.
 #[derive(Debug)]
 pub(crate) struct Recent {
-    /// Copies of the histogram at the last two marks (points in time), the older one first. The window begins at the older mark.
+    /// Copies of the cumulative histogram from the last two moves of the sliding window, the older copy first. The window
+    /// holds all samples that were added after the older copy was taken.
     marks: [Histogram; 2],
     marked_at: Instant,
-    /// The shortest time between two moves of the window.
+    /// The minimum time between two forward moves of the sliding window of recent samples.
     every: Duration,
-    /// The window moves only after this many new durations, because a percentile of few samples is unreliable.
+    /// The sliding window moves forward only after this many new samples, because a percentile of few samples is unreliable.
     count_min: u64,
 }
 
@@ -116,7 +117,7 @@ pub(crate) struct Exporter {
 }
 
 mod export {
-    //! The adapter for the metrics library.
+    //! Exports the node's metrics through the `prometheus_client` library.
 
     use std::sync::atomic::Ordering;
 
@@ -240,7 +241,7 @@ mod export {
     }
 
     impl Exporter {
-        /// The proposals of this node's callers by their outcome.
+        /// Encodes the counter of proposals that were made through this node, labelled by outcome.
         fn encode_outcomes(
             &self,
             encoder: &mut DescriptorEncoder<'_>,

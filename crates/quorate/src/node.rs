@@ -28,8 +28,8 @@ use crate::status::{MemberStatus, NodeStatus, Published};
 use crate::traces::ProposalTrace;
 use crate::workers::APPLIER_QUEUE_LEN_MAX;
 
-/// How many reads of one node may be open; more fail with `Overloaded`. This is half of the applier's queue, so that
-/// slow reads never take the space of batches to apply.
+/// How many reads may be in progress on one node; further reads fail with `Overloaded`. Reads share the applier's queue with
+/// committed entries. The limit is half of that queue, so that slow reads always leave space for the entries.
 const READS_LEN_MAX: usize = APPLIER_QUEUE_LEN_MAX / 2;
 
 /// The initial capacity of the buffer for a command, in bytes. Most commands fit, so the buffer rarely grows.
@@ -144,15 +144,15 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 }
 
-/// The time after which members without an answer are asked for their status again. It doubles each time, because a
-/// distant member answers late.
+/// How long `cluster_status` waits before it repeats its request if a member has not answered. The wait doubles with each
+/// attempt, so that distant members get enough time.
 const STATUS_ASK_AGAIN: Duration = Duration::from_millis(250);
 
 /// A running node. Clones are cheap and refer to the same node. It runs until [`Node::stop`] is called, the last
 /// clone is dropped, or it fails ([`Node::stopped`]).
 pub struct Node<S> {
     pub(crate) inner: Arc<Inner>,
-    /// One permit for each read that may be open.
+    /// Limits the number of concurrent reads: each read holds one permit.
     reads: Arc<Semaphore>,
     pub(crate) machine: PhantomData<fn(S)>,
 }
@@ -188,16 +188,16 @@ impl Drop for Inner {
 pub struct Proposal<C> {
     /// The command for the state machine.
     pub command: C,
-    /// Identifies the request, so that retries by the caller apply it only once. Without it only retries by the node
-    /// are recognised.
+    /// Identifies the request, so that the command is applied only once even if the caller retries. Without an id, only the
+    /// node's internal retries are deduplicated.
     pub request_id: Option<RequestId>,
-    /// How long ago the caller sent the first copy of a request with a key; zero for the first copy. The cluster forgets old answers. With the age it
-    /// refuses a request that it may have applied and forgotten, instead of applying it again. Without the age, retries with a key are safe for 30 s.
+    /// For a retry with an idempotency key: the time since the first attempt; otherwise zero. The cluster forgets old keys. If the request is so old
+    /// that its key may be forgotten, the cluster refuses it rather than risk applying it twice. If `age` stays zero, retries are safe for 30 s.
     pub age: Duration,
     /// The caller's name, for the state machine.
     pub actor: Option<String>,
-    /// The W3C trace context (`traceparent`) of a sampled proposal. With `explain` the leader reports the steps to its
-    /// [`Node::traces`].
+    /// The W3C trace context (`traceparent`), if the proposal is sampled for tracing. If `explain` is also set, the leader
+    /// publishes the proposal's steps through [`Node::traces`].
     pub trace: Option<String>,
     /// The W3C baggage of a sampled proposal. Together with `trace` it has at most 1,024 bytes.
     pub baggage: Option<String>,
@@ -225,7 +225,7 @@ impl<C> Proposal<C> {
 pub struct Proposed<R> {
     /// The reply of the state machine.
     pub reply: R,
-    /// The steps of the proposal, if they were requested.
+    /// The recorded steps of the proposal (appended, committed and so on), if `Proposal::explain` was set.
     pub steps: Option<Vec<Step>>,
 }
 
@@ -239,8 +239,8 @@ pub struct Stale<T> {
     /// The timestamp of the last applied entry, in milliseconds since 1970, from the clock of its leader. An idle cluster appends no entries, so an
     /// old timestamp does not prove old data.
     pub timestamp_ms: u64,
-    /// How long ago this node received something from its leader, or from a quorum if it leads; `None` if it knows no
-    /// leader. The state holds all entries that were committed before, except those that had not reached this node.
+    /// The time since this node last heard from its leader (on a leader: from a quorum); `None` if it knows no leader. This only estimates the age of
+    /// the data: entries that were committed before that contact may not have reached this node yet.
     pub contact: Option<Duration>,
 }
 
@@ -276,7 +276,7 @@ impl<S: StateMachine> Node<S> {
         Ok(self.begin(Proposal::new(command), None)?.answer().await?.reply)
     }
 
-    /// Proposes a command with a request id, an actor, a trace context, or a request for its steps.
+    /// Proposes a command with the options in `Proposal`, such as a request id, the caller's name or a trace context.
     ///
     /// # Errors
     /// As [`Node::propose`].
@@ -287,9 +287,8 @@ impl<S: StateMachine> Node<S> {
         self.begin(proposal, None)?.answer().await
     }
 
-    /// Proposes a command and waits at most for `patience`, or for `Config::proposal_timeout` if that is shorter. The
-    /// node knows whether the proposal has left it, so the error can say that the command was not accepted. A timer
-    /// around the call could not know that.
+    /// Proposes a command with a timeout: `patience`, or `Config::proposal_timeout` if that is shorter. Prefer this method to your own timer around
+    /// the call: if the node never sent the proposal, the error tells you that the command was certainly not applied.
     ///
     /// # Errors
     /// As [`Node::propose`].
@@ -315,8 +314,7 @@ impl<S: StateMachine> Node<S> {
         S::check(&command).map_err(ProposeError::Malformed)?;
         let mut body = Vec::with_capacity(COMMAND_BYTES_ORDINARY);
         command.encode(&mut body);
-        // The body holds the command now. Keeping both would double the memory of a large command until the answer
-        // comes.
+        // Free the command now that it is encoded, so that a large command is not held in memory twice.
         drop(command);
         let (bytes, bytes_max) = (body.len(), self.inner.config.command_bytes_max);
         if bytes > bytes_max {
@@ -425,7 +423,7 @@ impl<S: StateMachine> Node<S> {
         Ok(Stale { value, applied, timestamp_ms, contact })
     }
 
-    /// Takes a permit for a read.
+    /// Takes one of the permits that limit concurrent reads. Fails with `Overloaded` if none is left.
     pub(crate) fn permit(&self) -> Result<OwnedSemaphorePermit, ReadError> {
         Arc::clone(&self.reads).try_acquire_owned().map_err(|_| {
             Metrics::add(&self.inner.metrics.overloaded, 1);
@@ -445,7 +443,7 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl<S> Node<S> {
-    /// The status of this node after its last turn.
+    /// Returns the most recently published status of this node.
     pub fn status(&self) -> NodeStatus {
         self.inner.published.borrow().status.clone()
     }
@@ -461,8 +459,7 @@ impl<S> Node<S> {
     /// If the node stops before `wanted` accepts a status.
     pub async fn wait(&self, mut wanted: impl FnMut(&NodeStatus) -> bool) -> Result<NodeStatus, NodeError> {
         let mut published = self.inner.published.clone();
-        // The status is cloned at once, because the borrow must not be held while the code waits for the end of the
-        // node.
+        // Clone the status at once, so that the lock of the watch channel is not held across the `await` below.
         let found =
             published.wait_for(|published| wanted(&published.status)).await.map(|found| found.status.clone());
         match found {
@@ -512,7 +509,7 @@ impl<S> Node<S> {
                         answer(node, status);
                     }
                 };
-                // The channel closes when all members have answered. Until then a request or an answer may have been lost with a connection.
+                // The channel closes when all members have answered. On a timeout, ask again: a broken connection may have lost a message.
                 if tokio::time::timeout(round, collecting).await.is_ok() {
                     return;
                 }
@@ -536,8 +533,8 @@ impl<S> Node<S> {
         registry.register_collector(Box::new(exporter));
     }
 
-    /// Subscribes to the recorded steps of proposals with a trace context that this node handles as the leader. If the receiver is slow, the oldest
-    /// traces are dropped and counted (`RecvError::Lagged`).
+    /// Subscribes to proposal traces. While this node leads, it publishes the recorded steps of proposals that carry a trace
+    /// context. A slow subscriber loses the oldest traces, and `RecvError::Lagged` reports how many.
     pub fn traces(&self) -> broadcast::Receiver<ProposalTrace> {
         self.inner.traces.subscribe()
     }

@@ -22,7 +22,7 @@ impl<S> Node<S> {
     /// leader then continues.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<u64, ClusterError> {
         let to = match to.map(NodeId::checked) {
-            // There is no node 0.
+            // Refuse a transfer to an invalid node id, such as 0.
             Some(None) => return Err(ClusterError::Refused(ClusterRefusal::NobodyElse)),
             Some(Some(node)) => Some(node),
             None => None,
@@ -51,8 +51,8 @@ impl<S> Node<S> {
         self.ask_for_node(ClusterRequest::Change(add)).await
     }
 
-    /// Adds a node as [`Node::add_member`] does, and reports the highest feature level that its binary understands. The leader
-    /// refuses the node if the level of the cluster is higher, because the node could only stop.
+    /// Adds a node as [`Node::add_member`] does, with a version check. `understood` is the highest feature level that the new node's binary supports.
+    /// If the cluster's level is higher, the leader refuses the node, because the node would be unable to apply the log.
     ///
     /// # Errors
     /// As [`Node::add_member`].
@@ -70,7 +70,7 @@ impl<S> Node<S> {
         self.ask_for_node(ClusterRequest::Join { change, level_max: understood }).await
     }
 
-    /// Sends a request whose answer names a node.
+    /// Sends an operator's request to the cluster, and returns the node id in the answer: the new leader or the added member.
     async fn ask_for_node(&self, request: ClusterRequest) -> Result<u64, ClusterError> {
         // An answer without a node id does not fit this request (the leader may run another version), so the outcome is unknown.
         self.ask_cluster(request).await?.map(NodeId::get).ok_or(ClusterError::TimedOut)

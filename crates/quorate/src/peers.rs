@@ -1,6 +1,5 @@
-//! The links to the other nodes. It encodes messages and queues them on the link of the receiver. The loop and the
-//! log thread share it, because the log thread sends messages when their write is durable. Only the loop adds and
-//! removes links.
+//! The links to the other nodes. `Peers` encodes each message and queues it on the link to its receiver. The main loop shares `Peers` with the log
+//! thread, which sends the messages that had to wait for an fsync. Only the main loop adds and removes links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -22,7 +21,7 @@ pub(crate) struct Peers {
     welcome: Arc<KnownMembers>,
 }
 
-/// Connects to a node at an address, for one kind of traffic, until it is stopped.
+/// A function that starts a link to a peer, for either snapshots or ordinary messages. The link runs until its `CancellationToken` is cancelled.
 pub(crate) type Connect = dyn Fn(NodeId, Lane, String, CancellationToken) -> Link + Send + Sync;
 
 struct Linked {
@@ -43,7 +42,7 @@ struct Linked {
 pub(crate) struct KnownMembers(Mutex<(BTreeSet<NodeId>, u64)>);
 
 impl KnownMembers {
-    /// Updates the members.
+    /// Replaces the known member ids with those of `membership`.
     pub(crate) fn update(&self, membership: &Membership) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *known = (membership.members(), membership.id_last());
@@ -70,9 +69,9 @@ impl KnownMembers {
 /// Why a message was not queued.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Unsent {
-    /// The link has no connection, or there is no link. The link reports when it connects.
+    /// The peer is not connected, or there is no link to it. When a link connects later, it notifies the main loop.
     Down,
-    /// The queue is full or the message is too large. The core must probe the peer.
+    /// The link's queue is full, or the message is too large. The Raft core must probe the peer to find out which entries to resend.
     Dropped,
 }
 
@@ -82,11 +81,11 @@ impl Peers {
         Peers { links: RwLock::new(BTreeMap::new()), connect, stop, welcome }
     }
 
-    /// Connects to these nodes at these addresses, and keeps existing links. The link to a removed node stays for a
-    /// while, so that the node can still learn of its removal.
+    /// Opens links to the nodes in `wanted`, and keeps existing links. The link to a removed node stays for a while, so that
+    /// the node can still learn of its removal.
     ///
-    /// If a peer gave the address of a node, the link is replaced as soon as the log names the node as a member. The address may have been false, and
-    /// only the handshake with a member is stored ([`crate::known_peers`]).
+    /// When a linked node first appears as a member in the log, its link is reopened. The earlier address came from a peer and may have been false.
+    /// Also, the node's identity is stored only in a handshake made while it is a member ([`crate::known_peers`]).
     pub(crate) fn want(&self, membership: &Membership, wanted: &BTreeMap<NodeId, String>) {
         self.welcome.update(membership);
         let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
@@ -147,7 +146,7 @@ impl Peers {
         match link.try_send(Frame { kind, body }) {
             Ok(()) => Ok(()),
             Err(SendError::Down) => Err(Unsent::Down),
-            // A lost piece of a snapshot is requested again, so the protocol need not know.
+            // Do not report a dropped snapshot message: the receiver requests missing snapshot pieces again.
             Err(SendError::Full | SendError::TooLarge) if message.is_bulk() => Ok(()),
             Err(error @ (SendError::Full | SendError::TooLarge)) => {
                 tracing::warn!(%to, %error, "a message was dropped");

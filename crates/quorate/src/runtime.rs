@@ -1,7 +1,7 @@
-//! The loop: wait, step, drain, execute. It owns the replica, and only the loop calls it.
+//! The main loop of a node, which owns the replica. In each turn, the loop waits for inputs, passes them to the replica
+//! (`step`), collects the resulting effects (`drain`), and executes them.
 //!
-//! The loop never waits for the queue of another thread. So it always empties its inbox, and full queues cannot block
-//! each other.
+//! The loop never blocks on the queue of another thread. So it always empties its own inbox, and full queues cannot cause a deadlock.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -118,15 +118,14 @@ impl Loop {
         }
     }
 
-    /// The latest time for the next turn.
+    /// Returns when the main loop must wake up even without input: for the replica's next timer, or to publish the status.
     fn next_deadline(&self) -> Instant {
         let timer = self.clock.at_tick(self.ticked + self.replica.next_deadline_ticks());
         timer.min(self.published_at + IDLE_PUBLISH)
     }
 
-    /// Passes the elapsed ticks to the replica. After a pause of the process it passes at most one heartbeat interval
-    /// at a time, and after the waiting messages: a heartbeat that has already arrived must prevent the election
-    /// timeout.
+    /// Passes the elapsed ticks to the replica, but at most one heartbeat interval; the rest is skipped. Call this after handling the waiting
+    /// messages. Both rules prevent a needless election after a process pause, when the leader's heartbeat has arrived but is still unread.
     fn tick(&mut self) {
         let passed = self.clock.ticks();
         let elapsed = passed - self.ticked;
@@ -212,8 +211,7 @@ impl Loop {
         }
     }
 
-    /// Answers with the status of this node and asks each peer for its status. If too many requests are open, the
-    /// oldest are dropped.
+    /// Sends this node's status to `answers`, and asks each peer for its status. If too many status requests are unanswered, drops the oldest.
     fn ask_status(&mut self, answers: &StatusAnswers) {
         let own = self.status();
         // The channel has space for one answer from each member.
@@ -237,8 +235,8 @@ impl Loop {
             Unsent::Down => {}
             Unsent::Dropped => self.replica.step(Input::Dropped { peer: to }),
         }
-        // The replica retries other requests after a timeout. It resends a cluster request only if it knows that the leader did not get it, so report
-        // that the request was not sent.
+        // Tell the replica that an operator's request (`ClusterRequest`) was not sent. Unlike other requests, it is not
+        // retried after a timeout, but only when the leader certainly did not receive it.
         if let PeerMessage::ClusterRequest { ticket, .. } = message {
             self.replica.step(Input::ClusterUnsent { ticket: *ticket });
         }
@@ -295,8 +293,8 @@ impl Loop {
                 let _ = operator.send(result);
             }
             Effect::StartAbove { known } => {
-                // The loop waits for this write. It happens once after a restore of the data folder, before this node
-                // serves anyone.
+                // Writing the new start number blocks the main loop. That is acceptable: it happens once, after the data
+                // folder was restored from an older copy, and before this node serves callers.
                 if let Err(error) = self.known_peers.start_above(known) {
                     tracing::error!(%error, "cannot write the new start of this node, retrying");
                 }
@@ -440,12 +438,12 @@ impl Loop {
 
     /// Connects to these members.
     pub(crate) fn link(&self, membership: &Membership) {
-        // The members refuse a removed node, so it does not connect.
+        // If this node was removed from the cluster, it stops connecting, because the members would refuse it.
         let others = if self.left { BTreeMap::new() } else { self.directory.others(membership) };
         self.peers.want(membership, &others);
     }
 
-    /// Publishes the status: at once after an event that is logged, otherwise at intervals.
+    /// Publishes the node's status if `changed` is set, or if `PUBLISH_EVERY` has passed since the last update.
     fn publish(&mut self, changed: bool) {
         let now = Instant::now();
         if changed || now.duration_since(self.published_at) >= PUBLISH_EVERY {
@@ -467,8 +465,8 @@ impl Loop {
         }
     }
 
-    /// Notices that this node was removed while it was down, because the members refuse its connections. The node
-    /// still tries to connect, because a removal that was not committed may be undone.
+    /// Detects that this node was removed while it was down. The evidence is that the other voters refuse its connections.
+    /// The node still tries to connect, because an uncommitted removal may be undone.
     fn notice_refusals(&mut self) {
         let raft = self.replica.raft();
         let (node, members) = (raft.node(), raft.membership());
@@ -490,7 +488,7 @@ impl Loop {
     }
 
     fn status(&self) -> NodeStatus {
-        // The fields that never change were set at the start.
+        // Take the fields that never change from the previously published status.
         let fixed = self.published.borrow().status.clone();
         let replica = self.replica.status();
         let ids = self.peers.ids();
@@ -540,7 +538,7 @@ fn tell_withheld(node: u64, from: NodeId, after_start: bool) {
     tracing::debug!(node, from = from.get(), after_start, "does not vote because of a promise");
 }
 
-/// Logs that the wall clock of a node differs much from those of a quorum, or does so no longer.
+/// Logs that the wall clock of node `whose` is far from the clocks of a quorum (`is_off`), or that it agrees with them again.
 fn tell_clock(node: u64, whose: u64, by_ms: i64, is_off: bool) {
     if is_off {
         tracing::warn!(
@@ -581,7 +579,7 @@ fn behind<T>(part: &'static str, error: &mpsc::error::TrySendError<T>) -> NodeEr
     }
 }
 
-/// The clock values for a turn.
+/// Reads the monotonic clock and the wall clock for one turn of the main loop.
 impl Clock {
     fn now(&self) -> Now {
         Now { monotonic_us: self.monotonic_us(), wall_ms: Clock::wall_ms() }

@@ -1,6 +1,6 @@
-//! The two threads for snapshots. One writes snapshots of this node's state. The other reads pieces for peers and
-//! stores pieces from peers. They are separate because writing a large state takes minutes, and peers must not wait
-//! that long for a piece.
+//! The two threads for snapshots. One writes snapshots of this node's state. The other serves snapshot transfers: it reads
+//! the pieces of a snapshot that peers request, and stores the pieces that peers send. The threads are separate because
+//! writing a large snapshot takes minutes, and a transfer must not wait that long.
 
 use bytes::Bytes;
 use quorate_core::snapshot::SnapshotMeta;
@@ -19,19 +19,19 @@ pub(crate) struct WriteJob {
     pub(crate) write: Snapshot,
 }
 
-/// A job for the thread that handles pieces.
+/// A job for the thread that reads and stores the pieces of a snapshot during a transfer.
 pub(crate) enum PieceJob {
-    /// Read a piece for a peer.
+    /// Read a piece of a local snapshot, to send it to a peer.
     Read { to: NodeId, last: EntryId, piece: u64 },
-    /// Store a piece from a peer.
+    /// Store a snapshot piece that a peer has sent.
     Store { piece: u64, bytes: Bytes },
-    /// Remove the incomplete snapshot.
+    /// Remove the partly received snapshot.
     Discard,
 }
 
 /// How many snapshots may wait to be written. The replica takes one snapshot at a time.
 pub(crate) const WRITE_QUEUE_LEN_MAX: usize = 1;
-/// How many pieces may wait. The replica requests only a few at a time.
+/// How many jobs to read or store a snapshot piece may be queued. The replica requests only a few pieces at a time.
 pub(crate) const PIECE_QUEUE_LEN_MAX: usize = 1_024;
 
 /// The thread that writes snapshots of this node's state.
@@ -97,7 +97,7 @@ impl From<LogError> for Unwritten {
     }
 }
 
-/// The thread that reads pieces for peers and stores pieces from peers.
+/// The thread for snapshot transfers: it reads the snapshot pieces that peers request, and stores the pieces that peers send.
 pub(crate) struct PieceWorker {
     pub(crate) disk: RealDisk,
     pub(crate) options: SnapshotOptions,
@@ -122,7 +122,7 @@ impl PieceWorker {
                     }
                     Err(error @ LogError::Full { .. }) => {
                         tracing::warn!(%error, "the disk has no space for a peer's snapshot, retrying later");
-                        // The next attempt reads the stored pieces again, because one may be written in part.
+                        // A snapshot piece may be only partly written. Drop the transfer's state, so that the next attempt reloads it from disk.
                         self.arriving = None;
                         Input::PieceNoRoom
                     }
@@ -156,7 +156,7 @@ impl PieceWorker {
                 tracing::error!(%error, "a snapshot of this node is damaged, taking a new one");
                 Ok(Piece::Damaged)
             }
-            // A newer snapshot has just replaced this one.
+            // The requested snapshot file is gone, because a newer snapshot has just replaced it.
             Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
                 Ok(Piece::Gone)
             }

@@ -80,8 +80,8 @@ impl Plan {
         own.map_or_else(|| ALONE.to_owned(), |(_, address)| address.clone())
     }
 
-    /// The addresses in the settings. A cluster of one listens on any free port, which is known only when the socket
-    /// is bound.
+    /// Returns the peer addresses of the configured members. A single node without a configured address gets `listens`, the
+    /// address of its bound socket.
     fn addresses(&self, listens: &str) -> BTreeMap<NodeId, String> {
         let address = |address: &str| if address == ALONE { listens.to_owned() } else { address.to_owned() };
         let known = self.members.iter();
@@ -98,13 +98,12 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// damaged.
     pub async fn start(self, machine: S) -> Result<Node<S>, StartError> {
         let plan = check(&self)?;
-        // The node has a thread of its own, so that work on the application's runtime cannot delay a heartbeat. It has no
-        // sockets, which makes each wake-up cheaper.
+        // The node's main loop gets its own thread and runtime, so that the application's tasks cannot delay a heartbeat.
+        // This runtime handles no sockets, which makes each wake-up cheaper.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime =
             runtime.map_err(|source| StartError::System { what: "a runtime for the node", source })?;
-        // Connections have a thread of their own, so that handshakes, checksums and decoding cannot delay a heartbeat
-        // either.
+        // Peer connections run on a separate thread, so that handshakes, checksums and decoding cannot delay the main loop's heartbeats.
         let links = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name(format!("{} links", plan.node))
@@ -127,8 +126,7 @@ impl<S: StateMachine> NodeBuilder<S> {
                     Err(error) => drop(sender.send(Err(error))),
                 }
             });
-            // The runtime is dropped here because its tasks have ended now, and because a runtime must not be dropped
-            // within another one.
+            // The connection tasks have ended. Drop their runtime here, outside `block_on`, because Tokio forbids dropping a runtime in async code.
             drop(links);
         };
         let spawned = std::thread::Builder::new().name(name).spawn(body);
@@ -282,7 +280,7 @@ fn workers<S: StateMachine>(
     let (applier_jobs, applier_queue) = mpsc::channel(APPLIER_QUEUE_LEN_MAX);
     let (write_jobs, write_queue) = mpsc::channel(WRITE_QUEUE_LEN_MAX);
     let (piece_jobs, piece_queue) = mpsc::channel(PIECE_QUEUE_LEN_MAX);
-    // The log asks for one file at a time.
+    // A capacity of 1 is enough: the log thread requests only one preallocated segment file at a time.
     let (spare_jobs, spare_queue) = mpsc::channel(1);
     let (spares_in, spares) = mpsc::channel(1);
     let workers = Workers {
@@ -329,7 +327,8 @@ fn restore<S: StateMachine>(
         if error.kind() == std::io::ErrorKind::Unsupported {
             return LogError::StateUnreadable { file, what: error.to_string() };
         }
-        // The checksums were verified when the log was opened. So only an error of the reader itself points to the disk.
+        // The snapshot's checksums were verified when the log was opened. So report disk damage only if reading the file
+        // failed; any other error comes from `StateMachine::restore`.
         if error.raw_os_error().is_none() && !error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
             let what = format!("the state cannot be restored: {error}. Start the binary that wrote the snapshot, or correct `StateMachine::restore`");
             return LogError::StateUnreadable { file, what };
@@ -399,8 +398,8 @@ pub fn cluster_of_one(token: &str, id: u64) -> Option<ClusterId> {
     NodeId::checked(id).map(|node| cluster_id(token, &BTreeSet::from([node])))
 }
 
-/// The id of a cluster: the first 16 bytes of SHA-256 over the token and the ids of the initial members. Each member
-/// computes it alone.
+/// Computes the cluster id: the first 16 bytes of SHA-256 over `token` (from `NodeBuilder::cluster`) and the ids of the
+/// initial members. All members get the same id without communicating.
 pub(crate) fn cluster_id(token: &str, voters: &BTreeSet<NodeId>) -> ClusterId {
     let mut hash = Sha256::new();
     hash.update((token.len() as u64).to_le_bytes());
@@ -501,8 +500,8 @@ fn endpoint(
     })
 }
 
-/// The incarnation that one peer sees: the first 16 bytes of SHA-256 over the incarnation of the folder and the id of
-/// the peer. A peer cannot compute what another peer sees.
+/// Derives the incarnation (the random id of the data folder) that this node presents to `peer`: the first 16 bytes of SHA-256 over the real
+/// incarnation and the peer's id. Each peer sees a different value, so it cannot use that value to impersonate this node to another peer.
 fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
     let mut hash = Sha256::new();
     hash.update(incarnation.to_le_bytes());
@@ -512,7 +511,7 @@ fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
     u128::from_le_bytes(shown)
 }
 
-/// Returns the function that connects to a node until it is stopped.
+/// Returns a function that starts a link to a peer. The link keeps reconnecting until it is cancelled.
 fn connect(
     endpoint: &Arc<Endpoint>,
     inbox: &mpsc::Sender<Mail>,
@@ -528,14 +527,15 @@ fn connect(
     })
 }
 
-/// Turns an event of a link into an input. Messages may be lost whenever a link connects or loses its connection, so
-/// the core probes the peer. The link for snapshots needs no event, because missing pieces are requested again.
+/// Converts an event of a peer link into an item for the main loop's inbox. A connect or disconnect may lose messages, so the Raft core must probe
+/// the peer. On the snapshot link both events are ignored, because lost snapshot pieces are requested again anyway.
 #[allow(clippy::needless_pass_by_value)] // The shape that the link wants.
 fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
     match event {
         LinkEvent::Up { .. } | LinkEvent::Down { .. } if lane == Lane::Bulk => Mail::Nothing,
         LinkEvent::Up { peer, start, .. } => Mail::Linked(peer, start),
-        // Accept only a start that was issued with this node's key: a hostile peer may claim a newer start, but cannot forge one.
+        // The peer claims to know a later start of this node. A hostile peer could lie, so check that the start id was made
+        // with this node's secret key.
         LinkEvent::OlderStart { peer, known } if known.is_of(seal_key) => {
             Mail::Done(Input::OlderStart { peer, known: known.number })
         }
@@ -634,5 +634,5 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(4);
 const SNAPSHOT_PIN: Duration = Duration::from_secs(120);
 /// The largest number of members.
 const MEMBERS_LEN_MAX: usize = 31;
-/// The pause before a refused proposal is retried: a few heartbeats of a local network.
+/// How long the node waits before it retries a refused proposal or read. A random time of up to the same length is added.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);

@@ -16,7 +16,7 @@ pub(crate) fn percentile_us(histogram: &Histogram, percent: u64) -> u64 {
     found.map_or(0, |n| Histogram::bound_us(n).unwrap_or(u64::MAX))
 }
 
-/// The number of a role in metrics and on the wire.
+/// Returns the numeric code of a Raft role, as used in metrics and in status messages.
 pub(crate) fn role_number(role: Role) -> u64 {
     match role {
         Role::Follower => 0,
@@ -49,7 +49,7 @@ pub struct NodeStatus {
     pub voter: bool,
     /// The priority of the node as a leader, from 0 to 100.
     pub priority: u64,
-    /// Whether the node recently gave up the leadership because it was not healthy, and does not lead for a while.
+    /// Whether the node avoids the leadership for a while, after it stepped down as an unhealthy leader.
     pub rests: bool,
     /// Whether the node knows that it was removed from the cluster. If so, it can be stopped.
     pub removed: bool,
@@ -101,13 +101,13 @@ pub struct NodeStatus {
     pub commit_p99_us: u64,
     /// The feature level of the node's state; 0 if the node has applied nothing since its start, or does not report the level.
     pub feature_level: u64,
-    /// The highest feature level that the node announces to understand; 0 if the node does not report the level.
+    /// The highest feature level that the node says it supports; 0 if the node does not report the level.
     pub feature_level_max: u64,
     /// The other nodes, as this node sees them.
     pub peers: Vec<PeerStatus>,
 }
 
-/// The state that the loop publishes after a turn.
+/// The node's status and the replica's metrics, as the main loop publishes them for other threads.
 #[derive(Clone, Debug)]
 pub(crate) struct Published {
     pub(crate) status: NodeStatus,
@@ -152,7 +152,7 @@ pub struct MemberStatus {
 const VERSION: u8 = 1;
 /// The longest text in a status, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;
-/// The longest lease that is shown: the lease of a single voter never ends.
+/// The cap on the remaining lease time in a status. It is needed because the lease is infinite in a cluster with a single voter.
 const LEASE_MS_SHOWN_MAX: u64 = 3_600_000;
 /// The largest number of peers in a status.
 const PEERS_LEN_MAX: u64 = 64;
@@ -234,7 +234,7 @@ impl NodeStatus {
         Ok(status)
     }
 
-    /// The fields in the order in which they are sent. Add new fields at the end of their list.
+    /// Returns the status fields in wire order, in one list for each type. For compatibility, add a new field only at the end of a list.
     fn fields(&mut self) -> Fields<'_> {
         Fields {
             texts: vec![&mut self.version, &mut self.peer_address, &mut self.api_address],
@@ -291,7 +291,7 @@ impl PeerStatus {
     }
 }
 
-/// The fields of a status by their type. Each list begins with its length.
+/// The fields of a status, grouped by type for encoding. On the wire, each list is preceded by its length.
 struct Fields<'a> {
     texts: Vec<&'a mut String>,
     numbers: Vec<&'a mut u64>,

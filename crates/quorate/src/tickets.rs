@@ -1,13 +1,13 @@
-//! The waiting callers by ticket. Tickets rise by one, and most are answered in order. So the table is a queue with
-//! empty slots, without hashing and without an allocation for each proposal.
+//! A table of waiting callers, each identified by a number (its ticket). Tickets are consecutive, and most callers are answered in order. So the
+//! table can be a queue indexed by ticket, which needs no hashing and no allocation for each proposal.
 
 use std::collections::VecDeque;
 
 use quorate_replica::input::Ticket;
 
-/// Values by ticket.
+/// A table that stores each value under a new, consecutive number: its ticket.
 pub(crate) struct Tickets<T> {
-    /// The ticket of the first slot.
+    /// The ticket number that belongs to `slots[0]`.
     base: u64,
     slots: VecDeque<Option<T>>,
     /// Invariant: the number of slots that hold a value.

@@ -1,4 +1,5 @@
-//! The steps of proposals for distributed traces. The loop passes them on and never waits for the receivers.
+//! Distributed tracing: the leader records the steps of a proposal (appended, committed and so on). The node's main loop
+//! sends these records to the subscribers of `Node::traces`, and never waits for a slow subscriber.
 
 use std::time::SystemTime;
 
@@ -6,10 +7,10 @@ use quorate_replica::explain::{LeaderTrace, Step, Trace};
 
 use crate::runtime::Loop;
 
-/// How many proposals may wait for a receiver of [`Node::traces`](crate::Node::traces).
+/// How many traces are buffered for a subscriber of [`Node::traces`](crate::Node::traces).
 pub(crate) const TRACES_LEN_MAX: usize = 256;
 
-/// The steps of a proposal with a trace context, as its leader recorded them.
+/// The steps (appended, committed and so on) that the leader recorded for one traced proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProposalTrace {
     /// The W3C trace context (`traceparent`) of the proposal.
@@ -18,12 +19,13 @@ pub struct ProposalTrace {
     pub baggage: Option<String>,
     /// When the leader received the proposal. The times of the steps count from here.
     pub received: SystemTime,
-    /// The steps, with the acknowledgement of each node. An acknowledgement more than an election timeout after the commit is missing.
+    /// The steps of the proposal, including each node's acknowledgement of the entry. An acknowledgement is omitted if it
+    /// arrives more than an election timeout after the commit.
     pub steps: Vec<Step>,
 }
 
 impl Loop {
-    /// Sends the steps to the receivers, if there are any.
+    /// Sends the trace of a proposal to the subscribers of `Node::traces`, if there are any.
     pub(crate) fn report_trace(&self, traced: LeaderTrace) {
         let LeaderTrace { traceparent, baggage, trace: Trace { started_us, steps, .. } } = traced;
         let received = self.clock.wall_at(started_us);

@@ -59,7 +59,7 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    /// Starts all parts.
+    /// Starts the worker threads and the main loop of a node.
     pub(crate) fn start<S: StateMachine>(parts: NodeParts<S>) -> Result<Watched, StartError> {
         let NodeParts { node, main_loop, workers, tasks, links_stop, stop, ended } = parts;
         let Workers { log, reader, spare, applier, snapshots, pieces } = workers;
@@ -75,11 +75,11 @@ impl Watched {
         Ok(Watched { node, main_loop, threads, tasks, links_stop, stop, ended })
     }
 
-    /// Waits until a part ends, stops the others, and publishes the cause.
+    /// Waits until the main loop or a worker thread ends. Then stops the rest of the node, and publishes why the node stopped.
     pub(crate) async fn until_the_end(self) {
         let cause = run_until_first_end(self.main_loop, self.threads, &self.stop).await;
-        // The threads have ended, so all promised data is on the disk. The connections are closed last, so that the
-        // last acknowledgements can leave.
+        // The worker threads have ended, so no disk write is pending. Close the connections only now, so that the
+        // acknowledgements of the last writes can still be sent.
         self.links_stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -93,9 +93,8 @@ impl Watched {
     }
 }
 
-/// Waits until the loop or a thread ends, then for all others. When the loop ends, it drops the queues, and the
-/// threads complete their jobs and end. When a thread ends, the next job for it fails in the loop; `stop` ends an
-/// idle loop.
+/// Waits until the main loop or a worker thread ends, then shuts down the others and returns the cause. Cancelling `stop`
+/// ends the loop. The loop then drops the job queues, so each worker thread completes its remaining jobs and ends.
 async fn run_until_first_end(
     mut main_loop: JoinHandle<Result<(), NodeError>>,
     mut threads: Vec<(&'static str, Ending)>,
@@ -122,7 +121,7 @@ async fn run_until_first_end(
     worst(causes)
 }
 
-/// Waits for the first thread to end. Returns its result and its position.
+/// Waits until any of `threads` ends. Returns that thread's result and its position in `threads`.
 async fn first_end(threads: &mut [(&'static str, Ending)]) -> (Result<(), NodeError>, usize) {
     std::future::poll_fn(|context| {
         for (place, (part, ending)) in threads.iter_mut().enumerate() {
@@ -135,7 +134,7 @@ async fn first_end(threads: &mut [(&'static str, Ending)]) -> (Result<(), NodeEr
     .await
 }
 
-/// The cause to report: a panic or a failed disk is reported before an end that was only its consequence.
+/// Selects the root cause among the errors of a node's threads. For example, a panic or a disk failure has priority over the exits that it caused.
 fn worst(causes: Vec<Result<(), NodeError>>) -> NodeError {
     let rank = |cause: &NodeError| match cause {
         NodeError::Panicked { .. } => 0,
@@ -174,7 +173,7 @@ fn spawn(
     let (sender, ending) = oneshot::channel();
     let body = move || {
         let end = catch_unwind(AssertUnwindSafe(run));
-        // The receiver is gone if the whole runtime is being dropped.
+        // Ignore a send error: during a shutdown of the async runtime, no task waits for this thread's result.
         let _ = sender.send(end.unwrap_or_else(|panic| Err(panicked(part, panic.as_ref()))));
     };
     std::thread::Builder::new()

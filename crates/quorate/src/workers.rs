@@ -30,7 +30,7 @@ pub(crate) enum LogJob {
     Write(Write),
     /// Read entries back, without delaying later writes.
     Fetch { purpose: FetchPurpose, from: Index, through: Index, bytes_max: usize },
-    /// Remove the log and the snapshots that a newer snapshot covers.
+    /// Delete the log entries and the older snapshots that a new snapshot has made unnecessary.
     Compact { through: Index, keep: Vec<EntryId> },
 }
 
@@ -42,12 +42,12 @@ pub(crate) struct ReadJob {
 
 /// A job for the applier thread.
 pub(crate) enum ApplierJob {
-    /// Apply a batch and answer these callers.
+    /// Apply a batch of committed entries, and answer the callers that wait for them.
     Apply { batch: ApplyBatch, callers: Vec<(Ticket, oneshot::Sender<Answered>)> },
     /// Run a read on the current state.
     Read {
         read: ReadMail,
-        /// The time from the leader, in milliseconds since 1970; 0 for a read of the local state.
+        /// The leader's time for a linearizable read, in milliseconds since 1970; 0 for a stale read.
         time_ms: u64,
     },
     /// Take a snapshot of the current state. Another thread writes it.
@@ -59,15 +59,15 @@ pub(crate) enum ApplierJob {
 /// How many jobs may wait for the log thread. The limits of the protocol keep the queue much shorter. A full queue
 /// means that the disk has not answered for minutes, and the node stops.
 pub(crate) const LOG_QUEUE_LEN_MAX: usize = 65_536;
-/// How many jobs may wait for the applier thread. The replica limits the batches to a few, and reads take at most
-/// half of the queue.
+/// How many jobs may wait for the applier thread. The replica queues only a few batches of entries at a time, and reads may
+/// fill at most half of the queue.
 pub(crate) const APPLIER_QUEUE_LEN_MAX: usize = 65_536;
 /// How many reads of the log may wait. The core requests at most one for each peer and one for the applier.
 pub(crate) const READER_QUEUE_LEN_MAX: usize = 256;
 /// The largest number of writes for one fsync.
 const WRITES_PER_SYNC_MAX: usize = 1_024;
-/// The largest size of the entries for one fsync in bytes, except for the last write. Larger batches are not faster,
-/// and a batch that exceeds the largest segment could never be read again.
+/// The log thread stops adding writes to one fsync when their entries reach this many bytes; the last write may exceed the
+/// limit. Larger batches are not faster, and a batch above the maximum segment size could not be read back.
 const BYTES_PER_SYNC_MAX: usize = 16 << 20;
 
 /// The writes for the next fsync.
@@ -101,7 +101,7 @@ pub(crate) struct LogWorker {
     pub(crate) peers: Arc<Peers>,
     pub(crate) inbox: mpsc::Sender<Mail>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Whether a write found no space and the core does not know it yet.
+    /// Whether writes are being dropped: an earlier write found the disk full, and the Raft core does not know that yet.
     pub(crate) refuses: bool,
 }
 
@@ -122,7 +122,7 @@ impl LogWorker {
                         }
                     }
                     LogJob::Fetch { purpose, from, through, bytes_max } => {
-                        // The requested entries may be among the waiting writes.
+                        // Persist the gathered writes first, because they may contain the entries to fetch.
                         self.write(std::mem::take(&mut gathered))?;
                         self.plan(purpose, from, through, bytes_max)?;
                     }
@@ -175,7 +175,7 @@ impl LogWorker {
         let mut refused = None;
         for write in writes {
             if write.number > durable.number() {
-                // The messages of this write promise that it is durable, so they are dropped with it.
+                // This write did not become durable. Drop its messages, because they would tell peers that it did.
                 refused.get_or_insert(write.number);
                 continue;
             }
@@ -219,8 +219,8 @@ impl LogWorker {
         through: Index,
         bytes_max: usize,
     ) -> Result<(), NodeError> {
-        // The core requests only entries that it has appended, and this thread has written all of them. The core may
-        // not know yet that some were compacted: that report is on its way.
+        // A requested entry can be missing only if it was just compacted, and the Raft core has not yet received the report
+        // of that compaction. All other entries that the core can request have already been written by this thread.
         let Some(plan) = self.log.plan(from, through, bytes_max) else {
             assert!(from <= self.log.base().index, "an entry that is asked for is in the log");
             report(&self.inbox, Mail::Done(Input::Fetched { purpose, entries: Vec::new() }));
@@ -316,7 +316,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 ApplierJob::TakeSnapshot { term } => {
                     let begin = Instant::now();
                     let (meta, write) = self.applier.snapshot(term);
-                    // The pause in which no command was applied, because the state was being copied.
+                    // Measure how long copying the state for the snapshot kept the applier from applying commands.
                     let stood = begin.elapsed();
                     self.metrics.snapshot_pause.observe(stood);
                     let stood_us = u64::try_from(stood.as_micros()).unwrap_or(u64::MAX);

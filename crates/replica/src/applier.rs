@@ -31,9 +31,9 @@ pub struct Applier<S: StateMachine> {
     machine: S,
     sessions: Sessions,
     applied: EntryId,
-    /// The timestamp of the last entry. Invariant: never falls.
+    /// The timestamp of the last applied entry. Invariant: never decreases.
     timestamp_ms: u64,
-    /// The uptime of the last entry. Invariant: never falls.
+    /// The cluster uptime that is stored in the last applied entry. Invariant: never decreases.
     uptime_ms: u64,
     state_hash: u64,
     /// The newest committed membership and the index of its entry.
@@ -44,8 +44,8 @@ pub struct Applier<S: StateMachine> {
     understood: Level,
     /// State marks (state hashes for comparison with the peers) since the last report to the replica.
     marks: Vec<StateMark>,
-    /// The encoded reply to the last command, if that command was applied. The reply is copied only for a waiting caller and for the session tables:
-    /// most replies have no caller on this node.
+    /// A reused buffer with the encoded reply to the last command, if that command was applied. The reply is copied out only if a waiting caller or
+    /// the session tables need it.
     reply: Vec<u8>,
     /// Entries whose commands are not applied, because `apply` panics.
     skipped: Vec<SkippedEntry>,
@@ -58,8 +58,8 @@ pub struct Applied {
     pub answers: Vec<LocalAnswer>,
     /// The input that the runtime must pass to the replica.
     pub report: Input,
-    /// The feature level was raised above the highest level of this binary. The entries after that were not applied and their callers not
-    /// answered. The node must stop.
+    /// Set if an entry raised the feature level above the highest level that this binary understands. The later entries were not applied, and their
+    /// callers were not answered. The node must stop.
     pub too_new: Option<LevelTooNew>,
 }
 
@@ -232,7 +232,8 @@ impl<S: StateMachine> Applier<S> {
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
             return Err(ProposeError::Malformed("sequences of a session start at 1".into()));
         }
-        // The hash detects a caller that uses one request id for two commands. A node never does that, so its commands are not hashed.
+        // The command hash detects a caller that reuses a request id for a different command. Request ids that a node generates are never reused, so
+        // commands with those ids need no hash.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
         let kept = match self.sessions.look_up(&request, command_hash, self.uptime_ms, age_ms)? {
             None => {
@@ -263,7 +264,7 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Raises the feature level: the entries after this one are applied by its rules. A level that is not higher changes nothing.
+    /// Raises the feature level to the level that is encoded in `body`, if that level is higher. The new level holds for all later entries.
     fn raise_level(&mut self, body: &Bytes) -> Result<(), ProposeError> {
         let Ok(level) = body[..].try_into() else {
             return Err(ProposeError::Malformed("a feature level has four bytes".into()));
@@ -272,8 +273,8 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Wakes the state machine if its timer is due; a wake entry of an earlier leader may have fired the timer already. The reply is the next wake
-    /// time. Replies are part of the state hash, so the nodes also compare their timers.
+    /// Applies a wake entry: calls the state machine's `wake` if its timer is due. The timer may not be due, because an earlier wake entry may have
+    /// fired it. The next wake time becomes the entry's reply and thus part of the state hash, so the nodes also compare their timers.
     fn wake(&mut self) {
         let is_due = self.machine.wake_at_ms().is_some_and(|at| at <= self.timestamp_ms);
         if is_due || planted::is(Bug::WokenWithoutTimer) {

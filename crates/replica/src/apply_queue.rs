@@ -6,9 +6,9 @@ use quorate_core::types::Index;
 
 use crate::config::ReplicaConfig;
 
-/// The progress of the applier: `applied <= handed <= through`.
+/// Tracks which committed entries were handed to the applier, and which of them are applied: `applied <= handed <= through`.
 ///
-/// Invariant: batches are consecutive and never overlap; a snapshot may replace some. At most `apply_inflight_max` are at the applier.
+/// Invariant: batches never overlap, and leave a gap only where a snapshot replaces entries. At most `apply_inflight_max` batches are in flight.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
     /// Entries up to this index may be applied.
@@ -17,11 +17,12 @@ pub(crate) struct ApplyQueue {
     pub(crate) handed: Index,
     /// Entries up to this index were applied.
     pub(crate) applied: Index,
-    /// The batches at the applier: the last index of each, and when it was handed over, in microseconds.
+    /// The batches that the applier has not finished. For each batch: its last index, and the time of the handover in microseconds.
     pub(crate) inflight: VecDeque<(Index, u64)>,
     /// Whether the next batch is being read back from the log.
     fetching: bool,
-    /// A snapshot up to this index will replace the entries that were not handed over, as soon as its installation is durable.
+    /// The last index of the snapshot that is being installed. Once the installation is durable, the applier restores the snapshot instead of
+    /// applying the entries up to this index.
     pub(crate) installing: Option<Index>,
     /// The last index of the last snapshot that was given to the applier.
     restoring: Index,
@@ -60,7 +61,8 @@ impl ApplyQueue {
         self.through = through;
     }
 
-    /// The first and the last index of the next batch. `None` if there are no entries or the applier has enough batches.
+    /// Returns the first and the last index of the next batch for the applier. `None` if no entries wait, if too many batches are in flight, or while
+    /// a read from the log or a snapshot installation is in progress.
     pub(crate) fn next(&self, config: &ReplicaConfig) -> Option<(Index, Index)> {
         if self.fetching
             || self.installing.is_some()

@@ -11,7 +11,7 @@ use crate::input::Ticket;
 pub(crate) enum Asker {
     /// A local caller.
     Local(Ticket),
-    /// A peer that has forwarded its request to this node as the leader.
+    /// A peer that has forwarded its request here, because it believes that this node leads.
     Peer(NodeId, Ticket),
     /// This node itself, when it opens its own session.
     Node,
@@ -26,7 +26,8 @@ impl Asker {
 /// The waiting callers with requests of one kind, by request number.
 #[derive(Debug)]
 pub(crate) struct Callers<T> {
-    /// The callers, sorted by request number. A caller that is answered out of order leaves an empty slot. Invariant: the first slot is not empty.
+    /// The callers, sorted by request number. If a caller is answered before an older caller, its slot becomes `None`. Invariant: the first slot is
+    /// not `None`.
     slots: VecDeque<(u64, Option<Caller<T>>)>,
     /// The number of slots that are not empty.
     len: usize,
@@ -63,7 +64,7 @@ impl<T> Callers<T> {
     }
 
     fn slot(&mut self, number: u64) -> Option<&mut Option<Caller<T>>> {
-        // Numbers are often consecutive. Then no search is needed.
+        // Request numbers are often consecutive, so try the offset from the first number before the binary search.
         let guess = usize::try_from(number.checked_sub(self.slots.front()?.0)?).ok();
         let guess = guess.filter(|at| self.slots.get(*at).is_some_and(|slot| slot.0 == number));
         let at = guess.or_else(|| self.slots.binary_search_by_key(&number, |slot| slot.0).ok())?;
@@ -86,7 +87,7 @@ impl<T> Callers<T> {
         self.len -= 1;
         self.slots.drain(..self.slots.iter().take_while(|slot| slot.1.is_none()).count());
         if self.slots.len() > 2 * self.len {
-            // Drop the empty slots: otherwise they pile up behind one caller that waits for a long time.
+            // Remove the empty slots of answered callers. Otherwise they would pile up while the oldest caller is still waiting.
             self.slots.retain(|slot| slot.1.is_some());
         }
         self.due.remove(&(caller.due, number));
@@ -133,7 +134,7 @@ impl<T> Callers<T> {
     }
 }
 
-/// The search for timeouts looks at this many callers in a tick, on average.
+/// Limits the cost of scanning for timed-out callers: the pause between two scans is one tick for every `CALLERS_PER_TICK` waiting callers.
 const CALLERS_PER_TICK: u64 = 1_024;
 
 #[cfg(test)]

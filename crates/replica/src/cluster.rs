@@ -1,4 +1,4 @@
-//! Requests of operators about the cluster as a whole, and their results.
+//! Cluster requests (leadership transfers and membership changes that an operator asks for), and their results.
 
 use quorate_core::level::Level;
 use quorate_core::membership::{Change, ClusterRefusal};

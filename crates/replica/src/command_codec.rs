@@ -170,7 +170,7 @@ const TAG_BAGGAGE: u8 = 7;
 const SESSION_BYTES: usize = 32;
 /// The longest request key, in bytes.
 pub const KEY_BYTES_MAX: usize = 64;
-/// The longest actor, in bytes.
+/// The maximum length of the envelope's `actor` field (the name of the proposal's sender), in bytes.
 pub const ACTOR_BYTES_MAX: usize = 256;
 /// The longest trace context with its baggage, in bytes.
 pub const TRACE_BYTES_MAX: usize = 1024;

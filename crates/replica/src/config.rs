@@ -3,9 +3,10 @@
 /// The settings of a replica. Those of the Raft protocol are in `quorate_core::config::Config`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaConfig {
-    /// The id of the node's own session, for proposals without a request id. It must be random for each start of the process. Its lower half is
-    /// also the first number for requests to the leader, so that a late answer to a request from before a restart is never taken for the answer
-    /// to a new one.
+    /// The id of the session that the node uses for proposals without a request id. It must be a new random value at each start of the process.
+    ///
+    /// The first number for requests to the leader is derived from this id. So request numbers differ after a restart, and a late answer to an old
+    /// request cannot match a new request.
     pub session: u128,
     /// Seed for the random part of pauses between retries.
     pub seed: u64,
@@ -39,14 +40,14 @@ pub struct ReplicaConfig {
     pub apply_batch_bytes_max: usize,
     /// The largest batch for the applier, in entries.
     pub apply_batch_len_max: u64,
-    /// The most batches at the applier. All other entries wait in the log.
+    /// The maximum number of batches that were handed to the applier and are not applied yet. Further committed entries wait in the log.
     pub apply_inflight_max: usize,
     /// How far the leader's applier may be behind, in committed entries. Beyond that, the leader refuses proposals as `Overloaded`. Heartbeats
     /// and replication continue.
     pub apply_lag_len_max: u64,
     /// A snapshot is due when the log since the last one has at least this many bytes, and at least as many as the last snapshot.
     pub snapshot_log_bytes_min: u64,
-    /// A snapshot is also due after this many entries, if they have at least a quarter of the last snapshot's bytes.
+    /// A snapshot is due after this many new entries, provided that their total size is at least a quarter of the last snapshot's size.
     pub snapshot_entries_min: u64,
     /// The most pieces of a fetched snapshot that were requested and are not stored yet. It limits the memory for them.
     pub snapshot_window_len: u64,

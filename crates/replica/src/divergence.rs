@@ -23,10 +23,9 @@ pub struct StateMark {
 /// The distance between two state marks, in entries. It must be the same on all nodes, or there would be nothing to compare.
 pub const STATE_MARK_EVERY: u64 = 64;
 
-/// State marks of peers are kept if they are at most this many marks ahead of this node: 32,768 entries. Nodes that are further apart are
-/// compared later.
+/// How far a peer's state mark may be from this node's newest mark, counted in marks (32,768 entries). More distant marks are ignored.
 const AHEAD_LEN_MAX: u64 = 512;
-/// The number of indices for which state marks are kept: as many behind this node as ahead of it.
+/// The maximum number of log indices for which state marks are kept. It allows for `AHEAD_LEN_MAX` marks on each side of this node's newest mark.
 const STATE_MARKS_LEN_MAX: usize = 1_024;
 
 /// The state of this node differs from that of other nodes.
@@ -43,13 +42,14 @@ pub struct Difference {
 /// The state marks of this node and of its peers.
 #[derive(Debug, Default)]
 pub(crate) struct Divergence {
-    /// The hashes by index and node.
+    /// The state hashes, by log index and node.
     marks: BTreeMap<Index, BTreeMap<NodeId, u64>>,
     /// The index of this node's newest state mark.
     own_last: Index,
     /// State marks of this node that were not sent to the peers yet.
     pub(crate) untold: Vec<StateMark>,
-    /// The highest index at which a difference was reported. Up to this index, a difference is reported again only if this node is outvoted.
+    /// The highest index at which differing state hashes were reported. Up to this index, a difference is reported again only if a quorum agrees on a
+    /// hash other than this node's.
     told_through: Index,
 }
 
@@ -72,7 +72,7 @@ impl Divergence {
         } else if !membership.members().contains(&from) {
             return None;
         }
-        // Ignore marks far from this node's newest mark: they could evict marks that are still to be compared.
+        // Ignore state marks far from this node's newest mark. The table is bounded, so storing them could evict marks that are not compared yet.
         let reach = AHEAD_LEN_MAX * STATE_MARK_EVERY;
         let near = self.own_last.0.saturating_sub(reach)..=self.own_last.0.saturating_add(reach);
         let mut found: Option<Difference> = None;

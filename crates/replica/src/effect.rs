@@ -25,7 +25,7 @@ pub enum Effect {
         /// The message to send.
         message: PeerMessage,
     },
-    /// Write, sync, release the messages behind the barrier and send them. Then feed `Input::Persisted`.
+    /// Write to the log and fsync. Then send the messages that had to wait until this write is durable, and feed `Input::Persisted`.
     Persist(Write),
     /// Apply these entries in order, and answer local callers directly. Then feed `Input::Applied`.
     Apply(ApplyBatch),
@@ -59,7 +59,7 @@ pub enum Effect {
     Compact {
         /// The last index that may be removed.
         through: Index,
-        /// Snapshots that must be kept beside the newest one, because peers are fetching them.
+        /// The snapshots that must not be deleted, because peers are fetching them. The newest snapshot is always kept.
         keep: Vec<EntryId>,
     },
     /// Replace the state by that of this snapshot, after all batches that were handed over before. Then feed the applier's `Input::Applied`.
@@ -73,15 +73,15 @@ pub enum Effect {
         to: NodeId,
         /// The last entry of the snapshot.
         last: EntryId,
-        /// The number of the piece.
+        /// The position of the piece within the snapshot, counted from 0.
         piece: u64,
     },
     /// Store a piece of the snapshot that this node fetches. Piece 0 starts a new file. Then feed `Input::PieceStored`, `Input::PieceNoRoom` or
     /// `Input::PieceRefused`.
     StorePiece {
-        /// The number of the piece.
+        /// The position of the piece within the snapshot, counted from 0.
         piece: u64,
-        /// The content of the piece.
+        /// The content of the snapshot piece.
         bytes: Bytes,
     },
     /// Delete the stored pieces of the snapshot that this node fetched. It is not needed any more.
@@ -103,10 +103,10 @@ pub enum Effect {
     /// The state of this node differs from that of other nodes. If a quorum agrees on another state, the node must stop at once with an error.
     /// Otherwise the difference is only reported.
     Diverged(Difference),
-    /// This node runs on an older copy of its data folder, and has durably noted that it is behind. From now on it must show its peers a start
-    /// number above `known`, so that they accept it.
+    /// From now on, send a start number (the count of this node's starts) above `known` in handshakes, so that the peers accept this node again. The
+    /// node runs on an older copy of its data folder, and has durably recorded that it may lack entries.
     StartAbove {
-        /// The highest start number that a peer knows.
+        /// The highest start number of this node that the refusing peer has seen.
         known: u64,
     },
     /// Another process has started on a copy of the data folder, and the peers accept only that process. The node must stop at once with an
@@ -144,7 +144,8 @@ pub struct Waiting {
     pub index: Index,
     /// The ticket of the waiting caller.
     pub ticket: Ticket,
-    /// Whether the answer goes back to the replica, because it belongs to a peer or to the node's own session.
+    /// Whether the applier returns the outcome to the replica instead of answering a local caller. True for proposals that peers forwarded, and for
+    /// the command that opens the node's own session.
     pub forwarded: bool,
     /// The recorded steps of the proposal, if a local caller asked for them. The steps of forwarded proposals stay in the replica.
     pub trace: Option<Box<Trace>>,
@@ -166,6 +167,6 @@ pub enum FetchPurpose {
 pub struct Answered {
     /// The reply or the error.
     pub outcome: Outcome,
-    /// The recorded steps, if the caller asked for them.
+    /// The recorded steps of the proposal, if the caller asked for a trace.
     pub trace: Option<Vec<Step>>,
 }

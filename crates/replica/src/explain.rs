@@ -67,7 +67,7 @@ impl LeaderTrace {
 pub struct Step {
     /// The node that recorded the step.
     pub node: NodeId,
-    /// Microseconds since that node received the proposal.
+    /// The time of the step, in microseconds since the recording node received the proposal.
     pub at_us: u64,
     /// What happened to the proposal in this step.
     pub what: StepKind,

@@ -1,8 +1,8 @@
 //! A 64-bit hash function for commands, for the state hash, and for random pauses between retries.
 //!
-//! It detects accidents: a key that is reused for another command, or a node that computes another result. Inputs that differ in one word never
-//! collide; others collide with a probability of about 2^-64. It does not protect against an attacker who searches for collisions. With a
-//! collision, an attacker gets the answer to an earlier request of the same client.
+//! The hash detects accidents: a request key that is reused for a different command, or a node that computes a different result. Inputs that differ
+//! in only one 64-bit word never collide; other inputs collide with a probability of about 2^-64. The hash is not cryptographic. By constructing a
+//! collision, an attacker gets the stored answer to an earlier request with the same request id.
 
 /// Mixes `word` into `state`. This is the finaliser of SplitMix64 (Steele, Lea and Flood, 2014).
 pub(crate) fn mix(state: u64, word: u64) -> u64 {

@@ -31,9 +31,9 @@ pub enum Piece {
     Here {
         /// The snapshot that the piece belongs to.
         name: SnapshotName,
-        /// The number of the piece.
+        /// The position of the piece within the snapshot, counted from 0.
         piece: u64,
-        /// The content of the piece.
+        /// The content of the snapshot piece.
         bytes: Bytes,
     },
     /// This snapshot or piece does not exist (any more).
@@ -74,11 +74,11 @@ pub enum Input {
         /// The ticket of the caller that waits for the read.
         ticket: Ticket,
     },
-    /// All writes up to this number are durable.
+    /// All log writes up to the given write number are durable.
     Persisted(WriteNumber),
-    /// The disk is full. This write and all later ones that were handed out so far are not carried out (`quorate_core::ready::Input::NoRoom`).
+    /// The disk is full. The log write `from` and all later writes requested so far were discarded (`quorate_core::ready::Input::NoRoom`).
     NoRoom {
-        /// The first write that is not carried out.
+        /// The number of the first log write that was discarded because the disk is full.
         from: WriteNumber,
     },
     /// The applier has applied a batch. This is `Applied::report`, unchanged.
@@ -87,7 +87,7 @@ pub enum Input {
         through: Index,
         /// Outcomes that the replica must handle: of proposals that peers forwarded, and of the command that opens the node's own session.
         forwarded: Vec<(Ticket, crate::effect::Outcome)>,
-        /// Sessions that are not open, although proposals of local callers used them. Nearly always empty.
+        /// The ids of the sessions for which local callers got the error `SessionUnknown` in this batch. Nearly always empty.
         unknown_sessions: Vec<u128>,
         /// New state marks, to be compared with those of the peers.
         marks: Vec<StateMark>,
@@ -105,7 +105,7 @@ pub enum Input {
     },
     /// A snapshot of this node is durable. At startup, the runtime also reports the snapshot that it found on disk with this input.
     SnapshotTaken {
-        /// The name of the snapshot.
+        /// Identifies the snapshot by its last entry, size and checksum.
         name: SnapshotName,
     },
     /// The snapshot of this node could not be written: the disk is full, or the state machine returned an error. Nothing has changed.
@@ -133,16 +133,16 @@ pub enum Input {
     PieceStored {
         /// The name of the snapshot, from its first piece.
         name: SnapshotName,
-        /// The first piece that is missing.
+        /// The number of the first snapshot piece that is not stored yet.
         next: u64,
         /// The total number of pieces of the snapshot.
         pieces: u64,
         /// The metadata of the snapshot, once all pieces are durable.
         whole: Option<SnapshotMeta>,
     },
-    /// The disk is full, so a piece was not stored. The pieces before it are kept.
+    /// A snapshot piece was not stored, because the disk is full. The earlier pieces are kept.
     PieceNoRoom,
-    /// A piece was invalid, or the complete snapshot does not match its first piece.
+    /// A received snapshot piece was invalid, or the complete snapshot does not match the description in its first piece.
     PieceRefused,
     /// A connection to this peer was opened. The peer has accepted this node and its present start. Earlier messages may be lost.
     Linked {
@@ -151,7 +151,7 @@ pub enum Input {
         /// The start number of this node that the peer accepted.
         start: u64,
     },
-    /// A peer refuses the connection, because the peer has seen a newer start of this node.
+    /// A peer refuses the connection, because it has seen a more recent start of this node. This node may run on an older copy of its data folder.
     OlderStart {
         /// The peer that refuses the connection.
         peer: NodeId,
@@ -174,12 +174,12 @@ pub enum Input {
         /// The requested leadership transfer or membership change.
         request: ClusterRequest,
     },
-    /// The request with this ticket was not sent, because the connection to the leader is down or full.
+    /// An operator's request was not sent to the leader, because the connection is down or its send queue is full.
     ClusterUnsent {
         /// The ticket of the request.
         ticket: Ticket,
     },
-    /// Whether a quorum of the members refuses the connections of this node because it is not a member. A node that was removed while it was down
-    /// learns it this way.
+    /// Whether a quorum of the members refuses this node's connections with the reason "not a member". If a node was removed while it was down, these
+    /// refusals tell it about its removal.
     Refused(bool),
 }

@@ -8,15 +8,15 @@ use crate::error::ProposeError;
 use crate::hash::mix;
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
 
-/// The node's own session. Requests use it only after the command that opens it was applied. So the answer "unknown session" always means that
-/// the cluster has closed the session, and never that the opening is late.
+/// The session that the node uses for proposals without a request id. Proposals use it only after the `OpenSession` command was applied. So the error
+/// `SessionUnknown` always means "the cluster has closed the session", and never "the session is not open yet".
 #[derive(Debug)]
 pub(crate) struct OwnSession {
     pub(crate) id: u128,
     state: State,
-    /// The sequence of the first flag in `answered`. All lower sequences are answered.
+    /// All requests with a sequence below this value are answered. `answered[0]` belongs to this sequence.
     lowest: u64,
-    /// One flag for each sequence from `lowest` on. Invariant: the first flag is false, if there is one.
+    /// For each sequence from `lowest` on: whether its request is answered. Invariant: the first element, if any, is false.
     answered: VecDeque<bool>,
 }
 
@@ -57,11 +57,12 @@ impl OwnSession {
         }
     }
 
-    /// The next request id: session, sequence and acknowledged sequence. It acknowledges all replies below the lowest unanswered request. `None`
+    /// Allocates the next request id: (session, sequence, acknowledged). All requests up to the sequence `acknowledged` are answered. Returns `None`
     /// if the session is not open.
     pub(crate) fn next_request(&mut self) -> Option<(u128, u64, u64)> {
         if self.answered.len() >= SPAN_LEN_MAX {
-            // The lowest unanswered request is so old that the cluster may soon evict replies above it.
+            // One old unanswered request prevents the acknowledgement of all later replies. Switch to a new session before the cluster reaches its
+            // limit of unacknowledged replies and evicts some.
             self.replace();
         }
         if self.state != State::Open {
@@ -74,7 +75,7 @@ impl OwnSession {
         Some((self.id, sequence, acknowledged))
     }
 
-    /// Marks a request as finished, with a reply or an error, so that later requests can acknowledge its sequence.
+    /// Marks a request as answered, with a reply or an error. Later requests can then tell the cluster to delete the stored reply.
     pub(crate) fn on_answered(&mut self, session: u128, sequence: u64) {
         if session != self.id {
             return;
@@ -92,7 +93,7 @@ impl OwnSession {
         }
     }
 
-    /// Starts a new session, because the cluster has closed this one or it is full. Requests of the old session keep their ids.
+    /// Switches to a new session id, because the cluster has closed the old session or `SPAN_LEN_MAX` is reached. Pending requests keep their ids.
     pub(crate) fn replace(&mut self) {
         #[expect(clippy::cast_possible_truncation, reason = "the two halves of the id are taken on purpose")]
         let (low, high) = (self.id as u64, (self.id >> 64) as u64);
@@ -100,6 +101,6 @@ impl OwnSession {
     }
 }
 
-/// The most sequences between the lowest unanswered request and the next one. This is half of the replies that the cluster keeps for a session by
-/// default.
+/// The maximum number of unacknowledged requests in the node's own session. At this limit, the node switches to a new session. The value is half of
+/// the default `session_replies_len_max`.
 const SPAN_LEN_MAX: usize = 131_072;

@@ -17,7 +17,7 @@ pub enum PeerMessage {
     Raft(Envelope),
     /// To the leader: append these commands. Each has a request id, so it is harmless to send one twice.
     Forward {
-        /// The sender's ticket, the encoded envelope, and whether the caller wants the recorded steps.
+        /// For each proposal: the sender's ticket, the encoded command envelope, and whether the caller wants a trace of the proposal's steps.
         proposals: Vec<(Ticket, Bytes, bool)>,
     },
     /// From the leader: the answers to forwarded proposals, reads and requests of operators.
@@ -25,14 +25,14 @@ pub enum PeerMessage {
         /// The ticket of each request, and its answer.
         answers: Vec<(Ticket, ForwardAnswer)>,
     },
-    /// To the leader: which index must a linearizable read see? One request may stand for many reads.
+    /// Asks the leader for the read index. Many linearizable reads may share one request.
     ForwardRead {
-        /// The sender's ticket.
+        /// Identifies the request at the sender. The answer carries the same ticket.
         ticket: Ticket,
     },
     /// Asks a node for its status. The runtime answers, not the replica.
     StatusRequest {
-        /// The sender's ticket.
+        /// Identifies the request at the sender. The answer carries the same ticket.
         ticket: Ticket,
     },
     /// The answer to `StatusRequest`.
@@ -46,14 +46,14 @@ pub enum PeerMessage {
     SnapshotAsk {
         /// The last entry of the snapshot.
         last: EntryId,
-        /// The number of the piece.
+        /// The position of the piece within the snapshot, counted from 0.
         piece: u64,
     },
     /// The answer to `SnapshotAsk`.
     SnapshotPiece {
         /// The snapshot that the piece belongs to.
         name: SnapshotName,
-        /// The number of the piece.
+        /// The position of the piece within the snapshot, counted from 0.
         piece: u64,
         /// The content of the piece, with its checksum.
         bytes: Bytes,
@@ -80,7 +80,7 @@ pub enum PeerMessage {
     },
     /// To the leader: a request of an operator. It is sent once and may get lost.
     ClusterRequest {
-        /// The sender's ticket.
+        /// Identifies the request at the sender. The answer carries the same ticket.
         ticket: Ticket,
         /// The requested leadership transfer or membership change.
         request: ClusterRequest,

@@ -53,7 +53,7 @@ pub(crate) enum Command {
     Encoded {
         /// The encoded envelope.
         bytes: Bytes,
-        /// Session and sequence, if the id belongs to the node's own session. The sequence 0 opens the session.
+        /// The session id and the sequence, if the proposal uses the node's own session. The command that opens the session has sequence 0.
         own: Option<(u128, u64)>,
     },
 }
@@ -111,8 +111,8 @@ impl Proposals {
         Some(caller)
     }
 
-    /// A proposal and the bytes to send for it. `None` if it needs a request id and the node's own session is not open: then it waits for the
-    /// session.
+    /// Returns proposal `number` and its encoded command. A proposal without a request id first gets an id from the node's own session. If that
+    /// session is not open yet, returns `None` and queues the proposal until the session opens.
     pub(crate) fn encoded(&mut self, number: u64) -> Option<(&mut Proposal, Bytes)> {
         let proposal = &mut self.callers.get_mut(number).expect("only waiting proposals are sent").request;
         let bytes = match &mut proposal.command {

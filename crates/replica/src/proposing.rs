@@ -54,7 +54,7 @@ impl Replica {
         }
         command.check_caller().map_err(|error| ProposeError::Malformed(error.what))?;
         if self.raft.must_not_lead() {
-            // The disk is full, so this node does not receive the entries of another leader either, and would not learn their results.
+            // With a full disk, this node can neither lead nor store the entries of another leader. So it could not apply the proposal.
             return Err(ProposeError::DiskFull);
         }
         if self.is_removed() {
@@ -109,12 +109,13 @@ impl Replica {
         self.proposals.callers.insert(number, asker, proposal, self.tick, deadline);
     }
 
-    /// Handles proposals that a peer has forwarded to this node as the leader.
+    /// Handles proposals that `peer` has forwarded here because it believes that this node leads.
     pub(crate) fn on_forward(&mut self, peer: NodeId, proposals: Vec<(Ticket, Bytes, bool)>) {
         for (ticket, command, explain) in proposals {
             self.metrics.forwards_received += 1;
             if self.proposals.forwarded.contains(&(peer, ticket)) {
-                // A duplicate. The first copy of the proposal is answered when its entry is applied or the leadership is lost.
+                // Ignore a duplicate of a waiting proposal. The peer gets its answer when the first copy is applied or this node loses the
+                // leadership.
                 continue;
             }
             if !self.leads_since_last_turn() {
@@ -255,12 +256,13 @@ impl Replica {
         let (asker, proposal) = (caller.asker, &caller.request);
         assert!(proposal.stage == Stage::Offered, "only an offered proposal is refused");
         let error = match refusal {
-            // Retry: soon another node leads, or this leader accepts proposals again.
+            // The refusal is temporary, so retry the proposal: soon another node will lead, or this leader will accept proposals again.
             Refusal::NotLeader { .. } | Refusal::HandingOver => return self.retry(number, false),
             Refusal::TooLarge => {
                 ProposeError::TooLarge { bytes: proposal.bytes, bytes_max: self.config.command_bytes_max }
             }
-            // Only a local proposal that was never sent fails at once. If it waited, it would fill the queue, and others would be refused.
+            // A proposal is retried if it is not from a local caller, or if an earlier attempt may still be applied. All other proposals fail at
+            // once, so that they do not fill the queue.
             Refusal::Overloaded | Refusal::DiskFull if proposal.sent || !matches!(asker, Asker::Local(_)) => {
                 return self.retry(number, refusal == Refusal::Overloaded);
             }
@@ -270,7 +272,7 @@ impl Replica {
         self.end(number, Err(error), None);
     }
 
-    /// Handles the answer to a request that this node forwarded to `from` as the leader.
+    /// Handles the answer of node `from` to a proposal, read request or cluster request that this node forwarded to it.
     pub(crate) fn on_forward_answer(&mut self, from: NodeId, number: u64, answer: ForwardAnswer) {
         let is_read = self.reads.asked(number, from);
         let proposal = self.proposals.get_mut(number).filter(|proposal| proposal.asked.contains(&from));
@@ -278,8 +280,8 @@ impl Replica {
         let (was_asked, is_at_sender) =
             proposal.map_or((false, false), |proposal| (true, proposal.stage == Stage::Forwarded(from)));
         match answer {
-            // The state machine gives all copies of a proposal the same answer. So the answer is valid whichever of the asked nodes sends it, and
-            // in every stage of the proposal.
+            // All copies of a proposal have the same outcome. So accept the outcome from any node to which the proposal was ever forwarded, even if
+            // the proposal was sent elsewhere since.
             ForwardAnswer::Answered(Answered { outcome, trace }) if was_asked => {
                 self.end(number, outcome, trace);
             }
@@ -341,11 +343,12 @@ impl Replica {
         self.proposals.callers.send_at(number, self.tick + (pause << doublings));
     }
 
-    /// The entry `committed` is committed, at the index at which proposal `number` was appended. Returns the caller that the applier will answer.
+    /// Returns the caller of proposal `number`, for the applier to answer. `committed` is the entry that was committed at the proposal's index. If
+    /// that is not the proposal's entry, the proposal is retried and the result is `None`.
     pub(crate) fn waiting(&mut self, number: u64, committed: EntryId) -> Option<Waiting> {
         let caller = self.proposals.callers.get_mut(number)?;
         let Stage::Appended(entry) = caller.request.stage else {
-            // Another leader has answered an earlier copy, or the proposal was sent again.
+            // The proposal no longer waits for this entry, for example because it was sent to a leader again.
             return None;
         };
         if entry != committed {

@@ -37,7 +37,7 @@ impl Replica {
         }
     }
 
-    /// Repeats read requests in this turn: those without an answer in time, or all of them after a change of the leadership.
+    /// Schedules read requests to be sent again in this turn: the overdue requests, or every unanswered request if `all` is set.
     pub(crate) fn ask_stale_anew(&mut self, all: bool) {
         for number in self.reads.stale(if all { u64::MAX } else { self.tick }) {
             self.on_read_refused(number, self.tick);
@@ -97,7 +97,7 @@ impl Replica {
         }
         let (last, leaderless) = (self.raft.status().persisted, self.raft.leader().is_none());
         let error = if leaderless && self.is_removed() {
-            // The last leader does not answer this node any more.
+            // A removed node gets no answer from its last leader. Cancel the open read requests, so that their reads are refused below.
             self.ask_stale_anew(true);
             ReadError::Removed
         } else if self.raft.must_not_lead() {

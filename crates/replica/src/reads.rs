@@ -42,7 +42,7 @@ pub(crate) struct Read {
 struct ReadRequest {
     /// The leader that was asked for the read index. It may be this node.
     of: NodeId,
-    /// The tick at which the request is sent again if there is no answer.
+    /// The tick at which the read request is repeated if the leader has not answered.
     resend_at: u64,
     reads: Vec<Read>,
 }
@@ -53,7 +53,7 @@ impl Reads {
         self.lens[usize::from(of_peers)]
     }
 
-    /// Adds a read. A read of a peer ends the retry pause, because the peer has waited already.
+    /// Queues a read. If it comes from a peer, any pause before the next read request is cancelled: peers pause between their own retries.
     pub(crate) fn push(&mut self, read: Read) {
         let is_first = self.lens == [0, 0];
         self.expiry = if is_first { read.deadline } else { self.expiry.min(read.deadline) };
@@ -81,8 +81,10 @@ impl Reads {
         self.requests.insert(number, ReadRequest { of, resend_at, reads });
     }
 
-    /// Ends read request `number`. If it is `confirmed`, its local reads now wait for the applier; otherwise they wait for another request. Returns
-    /// the peers to answer and the number of reads in the request: no peers and 0 if the request has ended before.
+    /// Ends read request `number`. `confirmed` holds the read index and the leader's time, or is `None` if the request failed. The local reads of a
+    /// confirmed request then wait for the applier; those of a failed request wait for a new request.
+    ///
+    /// Returns the peers that need an answer, and the number of reads that shared the request (0 if it had already ended).
     pub(crate) fn end(
         &mut self,
         number: u64,
@@ -116,15 +118,15 @@ impl Reads {
         self.requests.get(&number).is_some_and(|request| request.of == node)
     }
 
-    /// All entries up to `handed` were handed to the applier. Returns the next local reads that can be served now, and their index.
+    /// Removes and returns the local reads with the lowest read index, if that index is at most `handed`, the last index given to the applier.
     pub(crate) fn next_served(&mut self, handed: Index) -> Option<(Index, Vec<Read>)> {
         let first = self.confirmed.first_entry().filter(|first| *first.key() <= handed)?;
         self.lens[0] -= first.get().len();
         Some(first.remove_entry())
     }
 
-    /// This node receives no new entries, and its log ends with `last`. Returns the reads that must see later entries, to be refused. Without a
-    /// leader, also returns those that have no read index yet.
+    /// Removes and returns the reads that this node cannot serve while it receives no new entries: the reads with a read index above `last`, the end
+    /// of its log. If `leaderless` is set, also returns the reads that still wait for a read request.
     pub(crate) fn refuse_starved(&mut self, last: Index, leaderless: bool) -> Vec<Read> {
         let mut refused: Vec<Read> = self.confirmed.split_off(&last.next()).into_values().flatten().collect();
         if leaderless {

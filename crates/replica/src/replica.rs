@@ -50,15 +50,15 @@ pub struct Replica {
     pub(crate) proposals: Proposals,
     /// The leader was overloaded a moment ago: until this tick, new proposals of local callers are refused.
     pub(crate) leader_overloaded_until: u64,
-    /// Index and number of the proposals in this node's log, sorted by index. A later leader may replace an entry. The replica notices that when the
-    /// new entry is handed to the applier, when this node appends at the same index, or when the log ends before that index.
+    /// The proposals that wait in this node's log, as (log index, proposal number), sorted by index. A later leader may overwrite their entries. The
+    /// replica detects an overwritten entry when its index is handed to the applier, is appended again, or lies beyond the end of the log.
     pub(crate) waiters: VecDeque<(Index, u64)>,
     pub(crate) reads: Reads,
     pub(crate) apply: ApplyQueue,
     pub(crate) snapshot_policy: SnapshotPolicy,
     /// The snapshot that this node fetches from a peer.
     pub(crate) fetcher: Fetcher,
-    /// When the leader was last told which snapshot this node fetches.
+    /// The tick at which this node last told the leader which snapshot it is fetching.
     pub(crate) fetch_told_tick: u64,
     /// The snapshots that peers fetch from this node.
     pub(crate) supplier: Supplier,
@@ -78,13 +78,13 @@ pub struct Replica {
     divergence: Divergence,
     /// The feature level after the last applied entry. 0 if nothing was applied since the start.
     pub(crate) level: Level,
-    /// This leader proposes no higher feature level before this tick, because its last such proposal may still be applied.
+    /// The earliest tick for the next proposal to raise the feature level. The pause gives the previous proposal time to be applied.
     pub(crate) level_not_before: u64,
     /// The timer of the state machine.
     pub(crate) timer: Timer,
-    /// The peers that have accepted this process, and the number of the start that each accepted.
+    /// The peers that have accepted a connection from this process, each with the start number that this node sent in that handshake.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// The highest start number in a peer's refusal that has made this node mark itself as behind.
+    /// The highest `known` value of an `Input::OlderStart` for which this node has already marked its data folder as outdated.
     marked_for: u64,
     /// Unanswered requests of operators.
     pub(crate) operators: Callers<ClusterCall>,
@@ -150,7 +150,7 @@ impl Replica {
         self.raft.step(ready::Input::Clock { monotonic_us: now.monotonic_us });
     }
 
-    /// Takes one input. The runtime answers `StatusRequest` and `StatusReply` itself; the replica ignores them.
+    /// Processes one input. The peer messages `StatusRequest` and `StatusReply` are ignored, because the runtime handles them.
     pub fn step(&mut self, input: Input) {
         match input {
             Input::Tick { elapsed } => self.on_tick(elapsed),
@@ -285,7 +285,7 @@ impl Replica {
         &self.metrics
     }
 
-    /// A new number for a request. Its answer carries the same number.
+    /// Allocates a unique request number, by which the answer is later matched to the request.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.number += 1;
         self.number
@@ -313,8 +313,8 @@ impl Replica {
         self.raft.role() == Role::Leader
     }
 
-    /// Whether this node leads now and already led this term at the end of the last turn. Only then does it accept requests of peers: the peers
-    /// cannot know a leader that was elected in this turn.
+    /// Whether this node is the leader, and was elected before the current turn. Only then does it accept requests from peers: a request that arrives
+    /// in the turn of the election cannot be meant for the new term.
     pub(crate) fn leads_since_last_turn(&self) -> bool {
         self.leads() && self.leading == Some(self.raft.term())
     }
@@ -328,19 +328,21 @@ impl Replica {
         self.effects.push(Effect::Send { to, message });
     }
 
-    /// A peer refuses this node, because the peer knows `known`, a newer start of this node. So this data folder is an older copy, or another
-    /// process has started on a copy of it. The node first marks itself as behind, and does nothing else until that is durable; the peer refuses
-    /// the next connection too. Then:
-    /// - If the peer had accepted this process before, the other process is the newer one, and this one stops.
+    /// Handles a peer that refuses the connection because it has seen a more recent start of this node, with the start number `known`. Either this
+    /// node runs on an older copy of its data folder, or a second process has started on a copy.
+    ///
+    /// On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged. The peer keeps refusing. On a
+    /// refusal that arrives after the mark is durable:
+    /// - If the peer had accepted this process before, a second process has replaced it, and this process stops.
     /// - Otherwise this process takes a start number above `known`, which the peer accepts.
     ///
-    /// If the node has caught up between two refusals, the same `known` does not mark it as behind again. Otherwise the node could catch up before
-    /// every refusal, and would never take the higher start number.
+    /// Catching up with the leader clears the mark. The same `known` does not set the mark again. Otherwise a node that catches up between every two
+    /// refusals would never take the higher start number.
     fn on_older_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;
         if accepted.is_some_and(|accepted| accepted > known) {
-            // The peer has accepted a later start since it sent this refusal.
+            // The refusal is outdated: the peer has since accepted this node with a higher start number.
         } else if !self.raft.is_behind_durably() && !has_caught_up {
             self.marked_for = self.marked_for.max(known);
             self.raft.step(ready::Input::OlderCopy);
@@ -565,7 +567,7 @@ impl Replica {
         }
     }
 
-    /// Sends the answers of this turn: one message to each peer, or several if their bytes exceed the limit.
+    /// Sends the queued answers to forwarded requests: one message to each peer, or several if the answers exceed `forward_bytes_max`.
     fn send_replies(&mut self) {
         for (peer, mut answers) in std::mem::take(&mut self.replies) {
             while !answers.is_empty() {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 pub enum RequestId {
     /// A request of a session. The session must be open.
     Session {
-        /// The session id: random, or derived from the content (an import derives it from the file).
+        /// The session id. The client chooses it at random or derives it from its input; for example, an import derives it from the imported file.
         session: u128,
         /// The number of the request in its session, from 1. Requests may arrive in any order. Each number is used for one command only.
         sequence: u64,
@@ -40,7 +40,7 @@ pub struct CommandEnvelope {
     pub kind: CommandKind,
     /// Makes the command exactly-once. If the caller gives none, the node uses its own session.
     pub request_id: Option<RequestId>,
-    /// The user or system that sent the proposal, for the history of declared machines.
+    /// The user or system that sent the proposal. The state machine gets this name and can record it in a history.
     pub actor: Option<String>,
     /// The W3C trace context (`traceparent`) of a sampled proposal.
     pub trace: Option<String>,

@@ -15,20 +15,20 @@ use crate::error::ProposeError;
 use crate::request::RequestId;
 use crate::shared_map::{SharedMap, SharedQueue};
 
-/// The bounds of the tables. They decide which answers are kept, so they are the same on all nodes of a cluster.
+/// The size limits of the tables of sessions and request keys. They must be equal on all nodes, because they decide which answers are evicted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionLimits {
     /// The most open sessions. Above this limit, the least recently used session is closed.
     pub sessions_len_max: usize,
-    /// How many ids of closed sessions are remembered, so that none of them is opened again. Above this limit, the oldest id is dropped. Together
-    /// with [`SessionLimits::sessions_len_max`] it must be so large that no request of a session is still in flight when its id is dropped.
+    /// How many ids of closed sessions are remembered, to prevent their reopening. Above this limit, the oldest id is dropped. No request of a
+    /// session may still be in flight when its id is dropped, so choose this limit and [`SessionLimits::sessions_len_max`] large enough.
     pub forgotten_len_max: usize,
     /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest sequence is evicted.
     pub session_replies_len_max: usize,
     /// The most bytes of replies of one session, overhead included. Above this limit, the replies with the lowest sequences are evicted.
     pub session_bytes_max: usize,
-    /// The most bytes of replies of all sessions. Above this limit, replies of the largest session are evicted, so that a client which never
-    /// acknowledges loses its own replies and not those of others.
+    /// The maximum total size of the stored replies of all sessions, in bytes. Above this limit, replies of the largest session are evicted. So if a
+    /// client never acknowledges its replies, its own replies are evicted first.
     pub sessions_bytes_max: usize,
     /// The most request keys that are kept. Above this limit, the oldest key is evicted.
     pub keys_len_max: usize,
@@ -60,12 +60,12 @@ pub enum Kept {
     Malformed,
 }
 
-/// The tables of sessions and keys.
+/// The stored answers by which repeated requests are recognized: one table for client sessions, and one for request keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     pub(crate) limits: SessionLimits,
     pub(crate) sessions: BTreeMap<u128, Session>,
-    /// The open sessions by their last use. Invariant: the inverse of `Session::used`, which is unique.
+    /// The ids of the open sessions, least recently used first. Invariant: the key of each session is its `Session::used`, which is unique.
     by_use: BTreeMap<u64, u128>,
     /// A counter that orders the sessions by their last use. It equals `Session::used` of the most recently used session.
     pub(crate) uses: u64,
@@ -73,12 +73,12 @@ pub struct Sessions {
     pub(crate) forgotten: SharedQueue<u128>,
     /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `forgotten` once, and no open session.
     forgotten_ids: SharedMap<u128, ()>,
-    /// The bytes of the replies of all sessions.
+    /// The total size of the stored replies of all sessions, in bytes.
     bytes: usize,
     pub(crate) keys: SharedMap<Bytes, Answer>,
-    /// The keys in the order of the log, each with the uptime of its entry. Invariant: holds each key of `keys` once.
+    /// The request keys, oldest first, each with the cluster uptime at which it was logged. Invariant: holds each key of `keys` once.
     pub(crate) keys_by_age: SharedQueue<(u64, Bytes)>,
-    /// The table holds every key whose entry has this uptime or a later one.
+    /// The cluster uptime since which the key table is complete: no request key that was logged at or after this time was evicted.
     pub(crate) keys_since_ms: u64,
     /// The bytes of all keys and their replies.
     keys_bytes: usize,
@@ -89,7 +89,7 @@ pub struct Sessions {
 pub(crate) struct Session {
     /// The value of `Sessions::uses` when the session was last used.
     pub(crate) used: u64,
-    /// No reply with this sequence or a lower one is kept: the client has acknowledged it, or it was evicted.
+    /// The replies up to and including this sequence are no longer stored: the client has acknowledged them, or they were evicted.
     pub(crate) floor: u64,
     /// The replies by sequence. Invariant: all are above `floor`.
     pub(crate) answers: SharedMap<u64, Answer>,
@@ -105,7 +105,7 @@ pub(crate) struct Answer {
 }
 
 impl Sessions {
-    /// Empty tables.
+    /// Creates empty tables of sessions and request keys.
     pub fn new(limits: SessionLimits) -> Sessions {
         assert!(limits.sessions_len_max > 0, "the session in use is always kept");
         assert!(limits.session_replies_len_max > 0, "the reply just given is always kept");
@@ -168,7 +168,7 @@ impl Sessions {
                     session.used = self.uses;
                     self.by_use.insert(session.used, *id);
                 }
-                // A request cannot acknowledge its own reply, so `acknowledged` is capped below the request's sequence.
+                // A client cannot have received the reply to the request that it is still sending. So cap `acknowledged` below `sequence`.
                 let floor = (*acknowledged).min(sequence.saturating_sub(1));
                 while session.answers.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor) {
                     self.bytes -= session.evict_lowest();
@@ -189,9 +189,10 @@ impl Sessions {
         }
     }
 
-    /// Whether an earlier copy of a request with a key may have been applied, and its key evicted since. The client sent the first copy at
-    /// most `age_ms` and [`KEY_DELAY_MS`] before this entry was made. The uptime never runs faster than real time, so the entry of the first
-    /// copy has at least the uptime that is computed here.
+    /// Whether a request with an unknown key may be a retry whose key was already evicted.
+    ///
+    /// The client sent its first attempt at most `age_ms` + [`KEY_DELAY_MS`] before `uptime_ms`. The result is true if a key that was logged since
+    /// then was evicted. The bound is safe, because the cluster uptime never runs faster than real time.
     fn may_have_evicted(&self, uptime_ms: u64, age_ms: u64) -> bool {
         if planted::is(Bug::ForgottenKeyApplied) {
             return false;
@@ -247,8 +248,8 @@ impl Sessions {
         assert!(self.keys.len() == self.keys_by_age.len(), "each key stands once in the order of age");
     }
 
-    /// Evicts a sixteenth of the replies of the largest session, by their bytes, the lowest sequences first. The last reply of the session
-    /// `current` stays: it was just recorded. Returns false if there is nothing to evict.
+    /// Evicts replies of the largest session, lowest sequence first, until a sixteenth of its bytes is freed. In the session `current`, the reply
+    /// with the highest sequence is never evicted. Returns false if there is nothing to evict.
     fn shrink_largest(&mut self, current: u128) -> bool {
         let spared = |id: u128, session: &Session| {
             let last = session.answers.last_key_value().filter(|_| id == current);
@@ -334,10 +335,10 @@ impl Answer {
     }
 }
 
-/// The memory of an answer beside its reply, in bytes: its node in the table, its hash, its buffer.
+/// The estimated memory that a stored answer needs in addition to its reply bytes: for the table entry, the command hash and the buffer.
 const ANSWER_OVERHEAD_BYTES: usize = 96;
-/// The longest time that a copy of a request may take from the client into the log, in milliseconds. It covers slow networks, paused nodes, and the
-/// time for which a node tries to reach a leader. If a client sends no age, its retries are safe for this long.
+/// The assumed maximum delay between a client sending a request and the leader appending it, in milliseconds. It allows for slow networks, paused
+/// nodes and the search for a leader. A client that does not set `age_ms` can safely retry a request with a key for this long.
 pub const KEY_DELAY_MS: u64 = 30_000;
 /// When all sessions together exceed their byte limit, the largest session loses `1 / SHRINK_SHARE` of its bytes at a time.
 const SHRINK_SHARE: usize = 16;

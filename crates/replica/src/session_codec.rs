@@ -10,7 +10,7 @@ use crate::command_codec::KEY_BYTES_MAX;
 use crate::session::{Answer, Kept, SessionLimits, Sessions};
 use crate::shared_map::SharedMap;
 
-/// Writes the tables in this order: number of uses, sessions, ids of closed sessions, the uptime since which all keys are kept, keys.
+/// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of closed sessions, `keys_since_ms`, the request keys.
 pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
     write_number(out, tables.uses)?;
     write_number(out, tables.sessions.len() as u64)?;
@@ -141,7 +141,7 @@ fn invalid(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// How much memory is allocated before the bytes have arrived, in bytes.
+/// The maximum initial capacity of the buffer in `read_bytes`, so that a corrupt length field cannot cause a large allocation.
 const READ_AT_ONCE_BYTES: usize = 4 << 10;
 /// The longest reply, in bytes. A longer one would not fit a frame.
 const REPLY_BYTES_MAX: usize = 1 << 30;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 /// most are removed in that order too.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMap<K, V> {
-    /// The chunks. The key of a chunk is at most its first key. Invariant: no chunk is empty or longer than `CHUNK_LEN_MAX`, its keys rise, and
-    /// all of them are below the key of the next chunk.
+    /// The entries of the map, in sorted chunks. Each chunk is stored under a lower bound of its keys. Invariant: a chunk holds 1 to `CHUNK_LEN_MAX`
+    /// entries, and all its keys are below the lower bound of the next chunk.
     chunks: BTreeMap<K, Arc<VecDeque<(K, V)>>>,
     /// The number of entries. Invariant: the sum of the lengths of the chunks.
     len: usize,
@@ -58,7 +58,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             }
             self.len += 1;
             if chunk.len() > CHUNK_LEN_MAX {
-                // A split at three quarters leaves the first chunk nearly full, and room in the second one.
+                // Split the chunk at three quarters: keys mostly arrive in ascending order, so the upper chunk needs more free space.
                 let upper = chunk.split_off(CHUNK_LEN_MAX * 3 / 4);
                 chunk.shrink_to_fit();
                 assert!(!chunk.is_empty() && !upper.is_empty(), "both parts of a full chunk hold something");
@@ -157,7 +157,7 @@ impl<T: Clone> SharedQueue<T> {
     }
 }
 
-/// Queues with equal values are equal, even if their numbers differ.
+/// Two queues are equal if they hold equal values in the same order. The keys of their internal maps are ignored.
 impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
     fn eq(&self, other: &SharedQueue<T>) -> bool {
         self.len() == other.len() && self.iter().eq(other.iter())

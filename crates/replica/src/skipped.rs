@@ -1,5 +1,5 @@
-//! Names entries that are skipped because their commands make `apply` panic. Otherwise such an entry would stop every node at every start (ADR
-//! 10).
+//! Identifies the log entries that an operator wants skipped because their commands make `apply` panic. Unless it is skipped, an entry that causes a
+//! panic stops every node again after each restart (ADR 10).
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,12 +18,12 @@ pub struct SkippedEntry {
 }
 
 impl SkippedEntry {
-    /// The name of the entry `id`, which holds this command.
+    /// Identifies an entry by its `id` and the checksum of its `command`.
     pub(crate) fn new(id: EntryId, command: &Bytes) -> SkippedEntry {
         SkippedEntry { id, checksum: mix_bytes(CHECKSUM_SEED, command) }
     }
 
-    /// Whether this is the name of the entry `id` with this command.
+    /// Whether `self` identifies the entry with the given `id` and `command`.
     pub(crate) fn is(&self, id: EntryId, command: &Bytes) -> bool {
         self.id == id && *self == SkippedEntry::new(id, command)
     }

@@ -31,11 +31,11 @@ pub(crate) struct Fetch {
     stored: u64,
     /// The first piece that has not arrived. Invariant: at least `stored`.
     come: u64,
-    /// Pieces that arrived out of order. Invariant: each number is above `come` and below `asked`.
+    /// Snapshot pieces that wait for an earlier piece to arrive, by piece number. Invariant: each piece was requested.
     parked: BTreeMap<u64, Bytes>,
     /// The first piece that was not requested. Invariant: at least `come`, and at most `stored` plus `snapshot_window_len`.
     asked: u64,
-    /// When a piece was last stored or requested again.
+    /// The tick at which the retry timer was last restarted: when the transfer began, a piece was stored, or missing pieces were requested again.
     heard_tick: u64,
     /// How many times in a row no piece arrived in time.
     retries: u64,
@@ -69,7 +69,7 @@ impl Fetcher {
     /// The pieces to request now.
     pub(crate) fn wanted(&mut self, config: &ReplicaConfig) -> Vec<u64> {
         let Some(fetch) = &mut self.fetch else { return Vec::new() };
-        // The first piece contains the number of pieces, so it is requested alone.
+        // Request only piece 0 until it is stored: the total number of pieces is unknown before that.
         let through =
             fetch.known.map_or(1, |(_, pieces)| pieces.min(fetch.stored + config.snapshot_window_len));
         let wanted = (fetch.asked..through).filter(|piece| !fetch.parked.contains_key(piece)).collect();
@@ -77,7 +77,7 @@ impl Fetcher {
         wanted
     }
 
-    /// A piece has arrived. Returns the pieces to store now, in order. A piece that was not requested is dropped.
+    /// Handles a received snapshot piece. Returns the consecutive pieces that can be stored now. A piece that was not requested is dropped.
     pub(crate) fn on_piece(
         &mut self,
         from: NodeId,
@@ -104,8 +104,8 @@ impl Fetcher {
         next
     }
 
-    /// Records that all pieces before `next` are stored, perhaps by an earlier transfer. Returns the current transfer, or `None` if the pieces do not
-    /// belong to it.
+    /// Records that all pieces of snapshot `name` before piece `next` are on disk; some may be left from an interrupted transfer. Returns the running
+    /// transfer, or `None` if this node is not fetching that snapshot.
     pub(crate) fn on_stored(
         &mut self,
         name: SnapshotName,
@@ -133,8 +133,8 @@ impl Fetcher {
         self.fetch.take_if(|fetch| fetch.source == from && fetch.last == last && !fetch.whole);
     }
 
-    /// Requests missing pieces again after a while. If the supplier does not answer several times, the transfer ends, and the next offer may come
-    /// from another node. The stored pieces are kept.
+    /// After `snapshot_retry_ticks` without progress, marks the missing snapshot pieces to be requested again. After `RETRIES_MAX` failed retries,
+    /// ends the transfer, so that another node can offer a snapshot. The stored pieces are kept.
     pub(crate) fn on_tick(&mut self, config: &ReplicaConfig, tick: u64) {
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.whole || tick < fetch.heard_tick + config.snapshot_retry_ticks {
@@ -165,7 +165,7 @@ pub(crate) struct Supplier {
     reading: usize,
     /// How many bytes the rate limit allows to be sent now. Negative after a piece that was larger than the remaining credit.
     credit_bytes: i64,
-    /// The snapshot that each peer fetches, from this node or another one, and the tick at which the peer last said so.
+    /// For each peer: the snapshot that it is fetching (from any node), and the tick of its last message about that snapshot.
     pins: BTreeMap<NodeId, (EntryId, u64)>,
 }
 
@@ -178,7 +178,7 @@ pub(crate) struct Ask {
 }
 
 impl Supplier {
-    /// A peer requests a piece. Above the limit the request is dropped, and the peer repeats it.
+    /// Queues a peer's request for a snapshot piece. If too many requests are queued, the request is dropped, and the peer repeats it later.
     pub(crate) fn on_ask(&mut self, ask: Ask, config: &ReplicaConfig, tick: u64) {
         self.on_fetching(ask.to, ask.last, tick);
         let of_peer = self.asks.iter().filter(|other| other.to == ask.to).count();
@@ -193,11 +193,11 @@ impl Supplier {
         self.pins.insert(peer, (last, tick));
     }
 
-    /// Allows more bytes to be sent, and forgets the snapshots of peers that have stopped their transfer.
+    /// Refills the byte credit of the rate limit. Unpins the snapshots that no peer has asked about for `snapshot_pin_ticks`.
     pub(crate) fn on_tick(&mut self, elapsed: u64, config: &ReplicaConfig, tick: u64) {
         let more = config.snapshot_send_bytes_per_tick.saturating_mul(elapsed);
         let more = i64::try_from(more).unwrap_or(i64::MAX);
-        // Unused bytes are not saved for later ticks, because they would be sent in one burst.
+        // Cap the credit of the rate limit at the amount for one tick. Credit that was saved up would allow a large burst.
         let most = i64::try_from(config.snapshot_send_bytes_per_tick).unwrap_or(i64::MAX);
         self.credit_bytes = self.credit_bytes.saturating_add(more).min(most);
         self.pins.retain(|_, (_, at)| *at + config.snapshot_pin_ticks > tick);
@@ -213,7 +213,7 @@ impl Supplier {
         Some(ask)
     }
 
-    /// A piece of this length was read.
+    /// Records that a snapshot piece was read from disk, and charges its `bytes` to the rate limit.
     pub(crate) fn on_read(&mut self, bytes: usize) {
         self.reading = self.reading.checked_sub(1).expect("only requested pieces are read");
         self.credit_bytes = self.credit_bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
@@ -232,7 +232,7 @@ impl Supplier {
 
 /// After this many retries without an answer, another source may be tried.
 const RETRIES_MAX: u64 = 3;
-/// The most open requests of one peer: several times `snapshot_window_len`, and a small part of the limit for all peers.
+/// The maximum number of queued requests for snapshot pieces from one peer, so that one peer cannot fill the queue that all peers share.
 const ASKS_OF_PEER_MAX: usize = 32;
 /// The most pieces that are read at the same time. They stay in memory until they are sent.
 const READS_MAX: usize = 4;

@@ -11,23 +11,23 @@ use quorate_core::types::{EntryId, Index};
 
 use crate::config::ReplicaConfig;
 
-/// The entries since the last snapshot, and the last snapshots of this node.
+/// Decides when to take a snapshot and how far to compact the log. Tracks the recent snapshots and the growth of the log since the newest one.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     /// A snapshot is being written. The next one waits for its end.
     taking: bool,
     /// No snapshot is taken before this tick, because the last attempt failed.
     not_before: u64,
-    /// A snapshot is due even if the log is short: the newest one is damaged, or a peer that has lost its state needs a newer one.
+    /// Forces a snapshot even if the log has grown little: for example, the newest snapshot is damaged, or a peer needs a newer snapshot.
     pub(crate) wanted: bool,
     /// The size of the newest snapshot.
     snapshot_bytes: u64,
     /// Bytes of entries that were handed to the applier since the start.
     handed_bytes: u64,
-    /// The value of `handed_bytes` when the newest snapshot was taken, and the entries since then.
+    /// The value of `handed_bytes` when the newest snapshot was taken.
     taken_bytes: u64,
     entries: u64,
-    /// The last snapshots in order, each with the value of `handed_bytes` when it was taken. Invariant: at most `MARKS_LEN_MAX`.
+    /// The recent snapshots, oldest first: the last entry of each, and `handed_bytes` at its creation. Invariant: at most `MARKS_LEN_MAX` snapshots.
     marks: VecDeque<(EntryId, u64)>,
 }
 
@@ -60,7 +60,7 @@ impl SnapshotPolicy {
     pub(crate) fn on_taken(&mut self, name: SnapshotName) {
         self.taking = false;
         if self.marks.back().is_some_and(|(newest, _)| newest.index > name.last.index) {
-            // A newer snapshot of a peer was installed while this one was written.
+            // While this node was writing snapshot `name`, it installed a newer snapshot from a peer. So `name` is obsolete.
             return;
         }
         self.snapshot_bytes = name.bytes;
@@ -90,12 +90,13 @@ impl SnapshotPolicy {
         self.marks.push_back((last, self.handed_bytes));
     }
 
-    /// The last entry that may be removed from the log.
+    /// Returns the index up to which the log may be compacted.
     ///
-    /// Between the last two snapshots, the leader keeps the entries that its slowest peer lacks: otherwise each snapshot would force every peer that
-    /// is a little behind to fetch it. A node that does not lead keeps all of these entries, because it may lead next. The log after `pinned`, the
-    /// oldest snapshot that a peer is fetching, is kept too, if it has at most `snapshot_pin_log_bytes_max`: otherwise the peer would fetch one
-    /// snapshot after the other and never catch up.
+    /// Of the entries between the last two snapshots, the leader keeps those that its slowest peer lacks. So a peer that is a little behind needs no
+    /// snapshot. A follower keeps all entries between the last two snapshots, because it may become the leader.
+    ///
+    /// `pinned` is the oldest snapshot that a peer is fetching. The entries after it are kept too, unless they exceed `snapshot_pin_log_bytes_max`.
+    /// Without these entries, the peer would need another snapshot after each transfer and might never catch up.
     pub(crate) fn cut(
         &self,
         config: &ReplicaConfig,
@@ -113,5 +114,5 @@ impl SnapshotPolicy {
     }
 }
 
-/// How many snapshots of this node are remembered. No log entries are kept for a peer that fetches an older snapshot.
+/// How many recent snapshots the policy tracks. If a peer fetches a snapshot older than all of them, compaction keeps no entries for that peer.
 const MARKS_LEN_MAX: usize = 64;

@@ -24,8 +24,7 @@ impl Replica {
     /// Compacts the log, but keeps the entries that peers are likely to need.
     pub(crate) fn cut_log(&mut self) {
         if self.apply.installing.is_some() {
-            // The newest snapshot is not installed yet, and its installation may fail because the disk is full. Then the node still needs the entries
-            // after the older snapshot, so the log must not be compacted now.
+            // Do not compact the log while a snapshot is being installed. If the installation fails on a full disk, the node still needs its entries.
             return;
         }
         let keep = self.supplier.pinned();
@@ -51,14 +50,14 @@ impl Replica {
         if let Some(fetch) = &self.fetcher.fetch {
             let (source, last) = (fetch.source, fetch.last);
             if !fetch.whole && !self.raft.lacks(last) {
-                // The entries have arrived in the meantime, so the snapshot is not needed.
+                // The log has meanwhile received the entries that the snapshot covers, so the snapshot is not needed.
                 return self.discard_snapshot();
             }
             for piece in self.fetcher.wanted(&self.config) {
                 self.send(source, PeerMessage::SnapshotAsk { last, piece });
             }
             let due = self.fetch_told_tick + self.config.snapshot_retry_ticks <= self.tick;
-            // After damage to its log, this node may lead while it still fetches a snapshot. It must not send the message to itself.
+            // Never send `SnapshotFetching` to this node itself: a node with a damaged log may become the leader while it fetches a snapshot.
             let is_elsewhere = |leader: &NodeId| *leader != source && *leader != self.raft.node();
             if let Some(leader) = self.raft.leader().filter(is_elsewhere)
                 && due
@@ -93,7 +92,7 @@ impl Replica {
         pieces: u64,
         whole: Option<SnapshotMeta>,
     ) {
-        // Pieces of a transfer that has ended are ignored: another transfer may overwrite them.
+        // Ignore stored snapshot pieces if their transfer has ended: a new transfer may overwrite them on disk.
         let Some(fetch) = self.fetcher.on_stored(name, next, pieces, self.tick) else { return };
         if let Some(meta) = whole {
             fetch.whole = true;
@@ -111,7 +110,7 @@ impl Replica {
     /// entries, so the proposals that wait for them are retried under the same request id.
     pub(crate) fn on_installing(&mut self, last: EntryId) {
         if self.apply.installing == Some(last.index) {
-            // The installation is tried again, because the disk was full at first.
+            // This snapshot was handled before: the Raft core is retrying an installation that failed on a full disk.
             return;
         }
         self.metrics.snapshots_installed += 1;
@@ -128,7 +127,7 @@ impl Replica {
         self.effects.push(Effect::Restore { last: self.raft.snapshot() });
     }
 
-    /// The next tick at which a transfer needs attention.
+    /// Returns the next tick at which snapshot pieces must be sent or requested again.
     pub(crate) fn next_snapshot_tick(&self) -> Option<u64> {
         if self.supplier.waits_for_credit() {
             return Some(self.tick + 1);

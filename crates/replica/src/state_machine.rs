@@ -170,7 +170,7 @@ impl DecodeError {
         DecodeError { what: what.into() }
     }
 
-    /// An error that names the expected content, and only the length of the found bytes.
+    /// Builds the error "expected `what`, found N bytes". The content of `found` is not included.
     fn expected(what: &str, found: &Bytes) -> DecodeError {
         DecodeError { what: format!("expected {what}, found {} bytes", found.len()) }
     }

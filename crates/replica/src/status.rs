@@ -42,7 +42,7 @@ pub struct ReplicaMetrics {
     pub proposals_admitted: u64,
     /// Proposals of local callers whose entry was committed in this node's log and applied here.
     pub proposals_applied_here: u64,
-    /// Proposals of local callers that another leader answered.
+    /// Proposals of local callers that this node forwarded, and whose reply came from the leader.
     pub proposals_answered_by_peer: u64,
     /// Proposals of local callers that were refused because a queue or limit was full.
     pub refused_overloaded: u64,
@@ -64,7 +64,7 @@ pub struct ReplicaMetrics {
     pub reads_served: u64,
     /// Reads, and read requests of peers, that this node confirmed as the leader by its lease.
     pub reads_by_lease: u64,
-    /// Reads, and read requests of peers, that this node confirmed as the leader by a heartbeat round.
+    /// Reads (local or forwarded by peers) for which this node confirmed its leadership with a round of heartbeats.
     pub reads_by_round: u64,
     /// Reads refused.
     pub reads_refused: u64,

@@ -21,7 +21,7 @@ impl Replica {
                 let leader = self.raft.leader();
                 return self.answer_cluster(asker, Err(ClusterError::NoLeader { leader }));
             }
-            // The peer was removed, and may not know it yet.
+            // Refuse the request of a peer that is no longer a member. The peer may not know about its removal yet.
             if !self.raft.membership().members().contains(&from) {
                 return self.answer_cluster(asker, Err(ClusterError::Removed));
             }
@@ -78,8 +78,8 @@ impl Replica {
         self.raft.step(input);
     }
 
-    /// The request was not carried out. It is tried again after a pause. A request of a peer is not passed on to another leader: the peer does that
-    /// itself.
+    /// Schedules a retry, after a pause, of a cluster request that was not carried out. If the request came from a peer and this node no longer
+    /// leads, answers `NoLeader` instead: the peer then asks the new leader itself.
     pub(crate) fn queue_cluster_request(&mut self, number: u64, stage: CallStage) {
         let (not_before, leader) = (self.pause_until(), self.raft.leader());
         let Some(caller) = self.operators.get_mut(number) else { return };
@@ -90,7 +90,7 @@ impl Replica {
         self.operators.send_at(number, not_before);
     }
 
-    /// This node has lost the leadership. Answers `NoLeader` to the peers whose requests it has not begun, so that they ask the next leader.
+    /// Called when this node loses the leadership. Answers `NoLeader` to the queued cluster requests of peers, so that the peers ask the next leader.
     pub(crate) fn return_cluster_requests(&mut self) {
         let is_unbegun = |caller: &Caller<ClusterCall>| caller.asker.is_peer() && caller.request.is_unsent();
         for number in self.operators.all(is_unbegun) {
@@ -119,7 +119,7 @@ impl Replica {
                 }
                 return self.tell_successor();
             }
-            // The next leader may or may not have the entry of the change.
+            // The outcome is unknown: the next leader may or may not have the entry with the membership change.
             ClusterEnd::LeadershipLost => Err(ClusterError::TimedOut),
             ClusterEnd::Refused(ClusterRefusal::NotLeader { .. } | ClusterRefusal::NotYet) => {
                 return self.queue_cluster_request(number, CallStage::Queued);

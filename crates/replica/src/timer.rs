@@ -36,7 +36,7 @@ impl Timer {
         }
     }
 
-    /// Proposal `number` was refused. If it is the pending wake entry, the next attempt waits until `retry_tick`.
+    /// Handles the refusal of proposal `number`. If that proposal was to fire the state machine's timer, the next attempt waits until `retry_tick`.
     pub(crate) fn on_refused(&mut self, number: u64, retry_tick: u64) {
         if self.wake == Some((number, None)) {
             self.wake = None;
@@ -46,8 +46,8 @@ impl Timer {
 }
 
 impl Replica {
-    /// A leader proposes a wake entry if the timer of the state machine is due. Called once in a tick, so a timer that is due again at once fires in
-    /// a later tick.
+    /// If this node leads and the state machine's timer is due, proposes a wake entry, which fires the timer. Called once per tick, so a timer that
+    /// is always due causes at most one entry per tick.
     pub(crate) fn wake_machine(&mut self) {
         if self.next_wake_tick().is_none_or(|tick| tick > self.tick) {
             return;
@@ -67,7 +67,8 @@ impl Replica {
         Some(self.tick.saturating_add(left_ticks).max(self.timer.not_before))
     }
 
-    /// How late the timer is, measured by the timestamp that a new entry would get. 0 if the timer is not due, or if this node does not lead.
+    /// Returns by how many milliseconds the state machine's timer is overdue, on the clock that gives entries their timestamps. 0 if the timer is not
+    /// due, or if this node does not lead.
     pub(crate) fn timer_late_ms(&self) -> u64 {
         let times = self.raft.next_entry_ms().zip(self.timer.wake_at_ms);
         times.map_or(0, |(now_ms, wake_at_ms)| now_ms.saturating_sub(wake_at_ms))

@@ -13,13 +13,13 @@ use crate::replica::Replica;
 #[derive(Debug)]
 pub(crate) struct CommittedTrace {
     pub(crate) entry: EntryId,
-    /// The tick at which the leader stops waiting for acknowledgements and reports the trace.
+    /// The tick at which the leader reports the trace even if some followers have not acknowledged the entry.
     pub(crate) until_tick: u64,
     pub(crate) traced: LeaderTrace,
 }
 
 impl Replica {
-    /// Adds new steps to all recorded proposals, and reports the complete ones.
+    /// Adds the new acknowledgements and commits to the traces of proposals, and reports the finished traces to the runtime.
     pub(crate) fn follow_traces(&mut self) {
         if self.traced.is_empty() && self.committed_traces.is_empty() {
             return;

@@ -186,7 +186,7 @@ impl<T: Wire> Wire for Vec<T> {
 
     fn take(from: &mut Reader) -> Result<Vec<T>, DecodeError> {
         let len: usize = from.take()?;
-        // Each item takes at least eight bytes, so the remaining bytes limit the allocation, even if the announced length is wrong.
+        // Do not trust `len` for the allocation. An encoded item takes at least eight bytes, so the remaining bytes bound the number of items.
         let mut items = Vec::with_capacity(len.min(from.0.len() / 8));
         for _ in 0..len {
             items.push(from.take()?);

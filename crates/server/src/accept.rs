@@ -41,7 +41,7 @@ pub(crate) async fn accept(
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
-                    // Without free file descriptors an immediate retry would fail again.
+                    // Pause before the next `accept`: if the process is out of file descriptors, an immediate retry would fail again.
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -161,10 +161,10 @@ async fn serve(
         })
     };
     let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service));
-    // Each wake-up of this task polls the cancellation token. A child token avoids a lock that all connections share.
+    // Use a child cancellation token: polling the parent token at each wake-up would take a lock that all connections share.
     let mut stopped = pin!(stopping.child_token().cancelled_owned());
-    // The HTTP library ends dead HTTP/2 connections. This timer ends idle connections (no request yet, an incomplete head, or HTTP/2 with pings only),
-    // and those with a client that does not read its answer. It costs less than a timer for each request.
+    // Check periodically whether to close the connection: it is idle, or the client does not read its answer.
+    // Incomplete request heads and HTTP/2 pings do not count as activity. One timer per connection is cheaper than one per request.
     let mut looks = tokio::time::interval(app.timeouts.header.min(app.timeouts.answer) / 4 + LOOK_PAUSE_MIN);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut told, mut was_idle) = (false, false);
@@ -197,7 +197,7 @@ async fn serve(
     app.telemetry.connections.dec();
 }
 
-/// Refuses a connection without encryption. This reads the request first, because closing a socket with unread bytes would discard the answer.
+/// Sends `answer` in plain text and closes the connection. Also drains the request: unread bytes would cause a TCP reset, which loses the answer.
 async fn refuse(mut stream: TcpStream, answer: &str) -> io::Result<()> {
     let mut unread = [0; 4096];
     let _ = stream.read(&mut unread).await?;
@@ -207,7 +207,7 @@ async fn refuse(mut stream: TcpStream, answer: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The answer to a refused connection. It is a constant, because the HTTP library does not see this connection.
+/// The 503 response for a connection above the connection limit. It is raw HTTP text, because it is written without the HTTP library.
 const TOO_MANY: &str = concat!(
     "HTTP/1.1 503 Service Unavailable\r\n",
     "content-type: application/problem+json\r\n",

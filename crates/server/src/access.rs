@@ -1,8 +1,8 @@
 //! Decides which principal may use which route. If the server has no certificates, every client may do everything. Otherwise each request needs a
 //! *principal* (the holder of a client certificate or of a bearer token) with the role that the route requires.
 //!
-//! The principals are a table in the replicated state. A node uses its own copy, and asks the leader at most once in [`TABLE_AGE_MAX`] whether the copy is
-//! current. So a node that is cut off does not accept a revoked token for longer than that.
+//! The table of principals is part of the replicated state. A node uses its local copy for at most [`TABLE_AGE_MAX`]; then it must confirm with the
+//! leader that the copy is current. So a partitioned node accepts a revoked token for at most that time.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,7 +35,7 @@ pub(crate) async fn authorize(
     let Access::ByCertificate(shown) = access else { return Ok(()) };
     let machine = match read_path(pattern, parts.uri.path()) {
         Ok(path) => path.into_iter().find(|(name, _)| *name == "machine").map(|(_, machine)| machine),
-        // The invalid path is refused later. For the role check, treat it as a machine with an empty name.
+        // The path cannot be decoded, so the request will be refused later. Until then, check the role against an empty machine name.
         Err(_) => Some(String::new()),
     };
     let identified = identify(app, shown.as_ref(), &parts.headers).await;
@@ -43,7 +43,7 @@ pub(crate) async fn authorize(
     let decided = identified.and_then(|(caller, unknown)| match unknown {
         None if caller.may(role, machine.as_deref()) => Ok(caller),
         None => Err(forbidden(&caller, role, machine.as_deref())),
-        // Without a leader the roles are unknown. A certificate holder may still read the cluster status, to diagnose the outage.
+        // The caller has a certificate, but its roles could not be read (e.g. no leader). Allow reads such as the cluster status, for diagnosis.
         Some(_) if role == Role::Reader && machine.is_none() => Ok(caller),
         Some(error) => Err(Failure::read(&error)),
     });
@@ -76,7 +76,7 @@ async fn identify(
     let holder = &shown.ok_or_else(|| unauthenticated(NO_CREDENTIALS))?.holder;
     let operator = |name| Ok((Caller { name, grants: vec![Grant::operator()], token: None }, None));
     let name = match holder {
-        // A node counts as an operator: it can change the replicated state directly, so fewer rights would not restrict it.
+        // A node's certificate has the role operator. A lower role would protect nothing: a node can change the state through Raft anyway.
         Holder::Node(id) => return operator(format!("node {id}")),
         Holder::Client(name) => name.clone(),
     };
@@ -123,19 +123,20 @@ pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     }
     let current = within(Some(PATIENCE), app.node.read(Registry::principals)).await;
     let table = current.unwrap_or(Err(ReadError::TimedOut))?;
-    // The table is at least as new as the start of the read.
+    // Record the start time of the read, not its end: the table of principals is known to be current only as of the start.
     rules.confirmed_ms.fetch_max(now_ms, Ordering::Relaxed);
     Ok(table)
 }
 
-/// Whether the token of a streaming caller is still valid, with unchanged roles. Certificates are checked by the connection instead.
+/// Checks during a stream that the caller's bearer token is still valid and has the same roles.
+/// True for a caller without a token: `accept.rs` closes the connection if a certificate becomes invalid.
 pub(crate) async fn is_valid(app: &App, caller: Option<&Caller>) -> bool {
     let Some((caller, token)) = caller.and_then(|caller| Some((caller, caller.token?))) else { return true };
     let table = table(app).await;
     table.is_ok_and(|table| table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants))
 }
 
-/// Waits until no node uses a table of principals from before the log entry at `index`.
+/// Waits until the change of the principals at log index `index` is in effect on all nodes.
 pub(crate) async fn in_force(app: &App, index: u64) {
     let everywhere = async {
         loop {
@@ -147,7 +148,7 @@ pub(crate) async fn in_force(app: &App, index: u64) {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     };
-    // After `TABLE_AGE_MAX`, even an unreachable node no longer trusts its old table, so the wait can end.
+    // Do not wait longer for unreachable nodes: after `TABLE_AGE_MAX` they stop using their outdated table of principals.
     let _ = tokio::time::timeout(TABLE_AGE_MAX + CLOCK_TOLERANCE, everywhere).await;
 }
 

@@ -69,7 +69,7 @@ async fn admit(
     }
     app.hosts.check(&request)?;
     let (mut head, body) = request.into_parts();
-    // An unknown route needs the lowest role.
+    // A request for an unknown route needs the role reader, so an unauthenticated client is refused before it gets "not found".
     let (pattern, needs) = route.map_or(("", Some(Role::Reader)), |route| (route.path, route.needs));
     if let (Access::ByCertificate(_), Some(role)) = (&connection.access, needs) {
         // Boxing keeps this future small for requests that need no authorization.
@@ -104,7 +104,7 @@ async fn hold_answer(app: &App, mut exchange: Exchange, reads: bool, response: R
     }
     let (mut parts, body) = response.into_parts();
     let mut bytes = whole(body).await;
-    // The answer to a write is sent even above the memory budget: it is small, and "overloaded" would be wrong for an applied write.
+    // If the memory budget is exhausted, replace only large answers to reads by "overloaded". For an applied write that error would be false.
     if !exchange.grow(bytes.len()) && reads && bytes.len() > REQUEST_BYTES {
         let (refused, body) = overloaded().into_response().into_parts();
         parts = refused;
@@ -143,5 +143,5 @@ fn head_bytes(request: &Request) -> usize {
     request.uri().path().len() + request.uri().query().map_or(0, str::len) + headers.sum::<usize>()
 }
 
-/// The approximate memory of a handler, in bytes.
+/// The estimated memory for handling one request, in bytes, without its head and body.
 const REQUEST_BYTES: usize = 2_048;

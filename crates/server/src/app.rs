@@ -58,7 +58,7 @@ pub(crate) struct AppState {
     pub(crate) lines: Lines,
     /// Distributes new events to the readers of the feed.
     pub(crate) hub: Arc<Hub>,
-    /// The cached cluster part of feed positions; see [`App::feed_word`].
+    /// Caches the result of [`App::feed_word`]: the hash that identifies this cluster's change feed in feed positions.
     pub(crate) feed_word: OnceLock<u32>,
     pub(crate) hooks: HookSettings,
     /// The gRPC health and reflection services, started at the first gRPC request.
@@ -139,7 +139,7 @@ impl App {
         // Yield, so that other pending requests are parsed first. Then their proposals reach the node together and share one disk write.
         tokio::task::yield_now().await;
         let mut pending = self.begin(headers, command, explain, timeout)?;
-        // Normally the node reports the timeout, because it knows whether the proposal may still be applied. This one covers a node that hangs.
+        // A fallback timeout for a node that hangs. Normally the node times out first, and its error says whether the proposal may still be applied.
         let patience = timeout.map(|timeout| timeout + NODE_SLACK);
         let proposed = within(patience, pending.answer()).await.unwrap_or(Err(ProposeError::TimedOut));
         proposed.map(|proposed| Proposed { steps: proposed.steps.filter(|_| explain), ..proposed })
@@ -218,7 +218,7 @@ impl App {
                     let Stale { value, applied, timestamp_ms, contact } =
                         self.node.read_stale(move |registry| read(registry, now_ms())).await?;
                     if applied == EntryId::ZERO {
-                        // After a start without a leader a node does not know which entries are committed.
+                        // The node has applied no entry since its start (e.g. it has not heard from a leader), so it has no state to read.
                         return Ok(None);
                     }
                     (value, Some(Stale { value: (), applied, timestamp_ms, contact }))
@@ -245,7 +245,7 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The node has this additional time to report that a proposal has timed out.
+/// How long a handler waits beyond a proposal's timeout, so that the node can report the timeout itself.
 const NODE_SLACK: Duration = Duration::from_millis(500);
 
 /// The timeout for looking up the allowed events that are added to a rejection.
@@ -258,7 +258,7 @@ pub(crate) struct ReadResult<T> {
 }
 
 impl<T> ReadResult<T> {
-    /// The HTTP answer: the result as JSON, and its age in the headers.
+    /// Builds the JSON response for the result of a read. For a stale read, headers say how old the node's state is.
     pub(crate) fn answer<B: Serialize>(
         self,
         body: impl FnOnce(T) -> Result<B, Failure>,
@@ -272,7 +272,7 @@ impl<T> ReadResult<T> {
     }
 }
 
-/// Adds the age of a stale read to an answer.
+/// For a stale read, adds response headers that say how old the node's state is.
 fn aged(mut response: Response, stale: Option<Stale<()>>) -> Response {
     if let Some(Stale { value: (), applied, timestamp_ms, contact }) = stale {
         let mut tell = |name, value: String| {

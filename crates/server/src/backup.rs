@@ -16,7 +16,7 @@ pub(crate) async fn backup(app: App, call: Call) -> Result<Response, Failure> {
     let backup = app.node.backup().await.map_err(|error| failure(&error))?;
     let left = backup.bytes();
     let (sender, parts) = mpsc::channel(1);
-    // The task ends at the latest when the connection closes, because that drops the receiver of the channel.
+    // The spawned task cannot leak: when the connection closes, the task's next send fails and it returns.
     tokio::task::spawn_blocking(move || {
         for part in backup {
             if let Err(error) = &part {

@@ -33,7 +33,7 @@ pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response,
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
     let exchange = Some(call.connection.begin());
     let patience = app.timeouts.answer;
-    // Both tasks end at the latest when the connection closes, because that drops the receiver of the channel.
+    // The reader task and the writer task cannot leak: both end when the client's connection closes.
     tokio::spawn(read(app, body, call.connection, intake));
     tokio::spawn(write(answers, sender));
     Ok(Parts { parts, left: None, exchange, patience }.answer(MEDIA_TYPE))

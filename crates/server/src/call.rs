@@ -188,7 +188,7 @@ impl Call {
         self.text("cursor").map(read_cursor).transpose()
     }
 
-    /// The `?timeout=` parameter. The timeouts of the node apply in addition.
+    /// Returns the `?timeout=` parameter, capped at `TIMEOUT_MAX`. The node's own timeouts may end the request earlier.
     pub(crate) fn timeout(&self) -> Result<Option<Duration>, Failure> {
         Ok(self.duration("timeout")?.map(|timeout| timeout.min(TIMEOUT_MAX)))
     }
@@ -208,7 +208,7 @@ impl Call {
     /// The consistency of a read.
     pub(crate) fn consistency(&self) -> Result<Consistency, Failure> {
         match self.text("consistency") {
-            // The setting `reads.by` of the nodes decides about leases, so a read with `lease` is a normal linearizable read.
+            // `lease` is an alias of `linearizable`. Whether leases are used depends on the setting `reads.by`, not on the request.
             None | Some("linearizable" | "lease") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),
             Some(other) => Err(Failure::malformed(
@@ -324,7 +324,7 @@ impl Call {
 
 /// Parses a JSON object. Refuses duplicate keys and integers that `serde_json` would round.
 pub(crate) fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    // `serde_json` would also accept an array of field values as a struct.
+    // Refuse arrays explicitly, because `serde_json` would deserialize an array into a struct, field by field.
     if bytes.trim_ascii_start().starts_with(b"[") {
         return Err(Failure::malformed("the body is an array", "send a JSON object"));
     }
@@ -433,7 +433,7 @@ fn read_cursor(cursor: &str) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|_| wrong())
 }
 
-/// The maximum of `?timeout=` and `?wait=`. The timeouts of the node are shorter.
+/// The upper limit for the query parameters `timeout` and `wait`.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// The default of `?limit=`.
 const LIMIT_DEFAULT: usize = 100;
@@ -445,7 +445,7 @@ mod tests {
     use super::{Arc, Call, Connection, Duration, TIMEOUT_MAX};
     use crate::connection::{Access, Budget};
 
-    /// Regression test: `older_than=30d` was cut to the longest timeout, and so listed all instances older than one hour.
+    /// Regression test: the one-hour cap for timeouts was also applied to the filter `older_than`, so `30d` acted like `1h`.
     #[test]
     fn only_the_time_to_wait_is_limited() {
         let connection = Arc::new(Connection::new(Arc::new(Budget::new(0)), Access::Open));

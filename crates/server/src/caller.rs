@@ -1,7 +1,7 @@
 //! The principal that sent a request, and the request ids that belong to it.
 //!
-//! The tables of sessions and keys do not know principals. So the node that admits a request puts the principal into the id before the request enters the
-//! log. Then no principal can read the answers to requests of another one, or use up its ids.
+//! The replicated tables of sessions and idempotency keys are shared by all principals. So a node mixes the principal's name into each request id
+//! before proposing. Then a principal cannot read another principal's stored replies, or occupy its request ids.
 
 use bytes::Bytes;
 use quorate::RequestId;
@@ -61,7 +61,7 @@ impl Caller {
             RequestId::Key(key) => {
                 let mut own = format!("{}:", hex(&self.hash(b"key")[..8])).into_bytes();
                 own.extend_from_slice(&key);
-                // The history shows the key, so hash the key only if it is too long.
+                // Keep the idempotency key readable, because the instance's history shows it. Hash it only if the prefix makes it too long.
                 let fits = own.len() <= KEY_BYTES_MAX;
                 RequestId::Key(Bytes::from(if fits { own } else { hex(&Sha256::digest(&own)).into_bytes() }))
             }

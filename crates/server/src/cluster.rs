@@ -15,7 +15,7 @@ use crate::problem::{Failure, json};
 /// `GET /v1/cluster`: the state of each member, or the reason why it did not answer in time.
 pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
-    // A removed node knows only an old membership.
+    // A node that was removed from the cluster refuses the request, because its view of the membership is outdated.
     if app.node.status().removed {
         return Err(Failure::cluster(&ClusterError::Removed));
     }

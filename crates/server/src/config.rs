@@ -39,7 +39,7 @@ pub struct ServerConfig {
     pub log_level: String,
     /// The format of the program's log.
     pub log_format: LogFormat,
-    /// The export of traces.
+    /// The settings for exporting traces to an OpenTelemetry collector.
     pub traces: TraceSettings,
     /// The delivery of events to hooks.
     pub hooks: HookSettings,
@@ -62,7 +62,7 @@ pub struct NodeSettings {
 /// The settings for forming or joining a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterSettings {
-    /// The token that all members share.
+    /// The cluster token: a string that must be the same on all members. The id of a new cluster is derived from it.
     pub token: String,
     /// All initial members, including this node; the same list on every node. Empty: this node alone.
     pub members: Vec<MemberSettings>,
@@ -133,9 +133,9 @@ pub struct TimeoutSettings {
 /// The delivery of events to hooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HookSettings {
-    /// The HMAC key that signs the events, so that a receiver can verify them. It must be the same on all nodes.
+    /// The HMAC key that signs webhook requests, so that their receivers can verify them. It must be the same on all nodes.
     pub secret: Option<String>,
-    /// A PEM file with the root certificates for verifying HTTPS receivers.
+    /// A PEM file with the root certificates that are trusted when events are sent to HTTPS webhooks.
     pub roots: PathBuf,
 }
 
@@ -355,7 +355,7 @@ impl ServerConfig {
                 faults.push(format!("{key}: {what}"));
             }
         }
-        // One connection gets at most half of `http_bytes_max`, and the largest body must fit into that share.
+        // A connection can count on at most half of `http_bytes_max`, and the largest body must fit into that share.
         if self.limits.http_bytes_max / 4 < self.limits.body_bytes_max {
             faults.push(
                 "limits.http_bytes_max: it must be at least four times limits.body_bytes_max".to_owned(),
@@ -438,14 +438,14 @@ impl ServerConfig {
         }
     }
 
-    /// The id of this node if it has joined a running cluster, from `join_as` or from the data folder. `cluster.join` need not be set any more. This also
-    /// sets `node.id`.
+    /// If this node has joined an existing cluster, returns its id and stores the id in `node.id`.
+    /// The id comes from `join_as` or from the data folder, so a restart works without `cluster.join`.
     ///
     /// # Errors
     /// If the data folder cannot be read.
     pub fn joined(&mut self) -> Result<Option<u64>, quorate::StartError> {
         if self.joined.is_none() && self.cluster.members.is_empty() {
-            // A node without a list of members has joined a cluster, or is the first node of its own cluster.
+            // With an empty `cluster.members`, the node either joined a cluster or founded one alone. The stored cluster id tells which.
             let token = &self.cluster.token;
             let began = |id, cluster| quorate::cluster_of_one(token, id) == Some(cluster);
             let found = quorate::identity_in(&self.node.data_dir)?;
@@ -509,7 +509,8 @@ pub(crate) fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     }
 }
 
-/// The address to advertise: `named`, with port 0 replaced by the bound port. Without `named` it is `bound`, unless that is a wildcard address.
+/// Returns the address to advertise. It is the configured address `named`, in which port 0 means the port of `bound`.
+/// If `named` is `None`, it is the listen address `bound`, or `None` if that is a wildcard such as `0.0.0.0`.
 fn address_for_others(named: Option<&String>, bound: SocketAddr) -> Option<String> {
     match named.and_then(|named| host_and_port(named).ok()) {
         Some((host, 0)) => Some(format!("{host}:{}", bound.port())),

@@ -127,7 +127,7 @@ fn member(value: &Spanned<DeValue<'_>>) -> Result<MemberSettings, (usize, String
     Ok(MemberSettings { id, peer: peer.ok_or_else(|| missing("peer"))?, api })
 }
 
-/// Refuses quotes around numbers and booleans, so that each value has one form. Sizes and durations may have quotes.
+/// Refuses a number or a boolean that is written as a quoted TOML string. Sizes and durations may be quoted.
 fn unquoted(setting: &Setting, value: &DeValue<'_>) -> Result<(), String> {
     let default = (setting.get)(&ServerConfig::default());
     let is_number = default.parse::<u64>().is_ok();

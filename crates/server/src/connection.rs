@@ -1,7 +1,8 @@
 //! Counts the memory that clients use: the received part of requests, and answers that were not read yet.
 //!
-//! Each connection has a few KiB of its own, so that a small request always has memory. Everything above comes from one budget for all connections. **A
-//! connection may take memory only if it leaves as much free as it has**, so one connection gets at most half of the budget.
+//! Each connection has a few KiB of its own, so that a small request always has memory. Further memory comes from a budget that all connections
+//! share. **After a reservation, at least as much must stay free as the connection held before it.** So a connection that grows in small steps gets
+//! about half of the budget at most.
 //!
 //! The server closes connections whose clients do not read their answers in time, and idle connections.
 
@@ -45,7 +46,7 @@ struct State {
     held: usize,
     /// The number for the next exchange (a request with its answer).
     next: u64,
-    /// The requests whose answer is not completely written yet. Once the answer exists, the value is the client's deadline for reading it.
+    /// Maps each unfinished request (by its number) to the deadline by which the client must read the answer. `None`: nothing to read yet.
     open: BTreeMap<u64, Option<Instant>>,
     /// The time at which the last request on the connection ended.
     idle_since: Instant,
@@ -82,7 +83,8 @@ impl Budget {
         Budget { bytes_max, taken: AtomicUsize::new(0) }
     }
 
-    /// Reserves `bytes` for a connection that already holds `has` bytes. Returns false if `has + bytes` exceeds the free part of the budget.
+    /// Reserves `bytes` from the shared memory budget, for a connection that already holds `has` bytes.
+    /// Returns false if less than `has` bytes would stay free. This rule leaves memory for other connections.
     fn take(&self, has: usize, bytes: usize) -> bool {
         let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
             let wanted = has.saturating_add(bytes);
@@ -182,7 +184,7 @@ impl Exchange {
         self.held.connection.state().open.insert(self.number, deadline);
     }
 
-    /// Wraps the answer so that the exchange ends when the bytes are written. The client may take `patience` to read each MiB.
+    /// Wraps the response body, so that the request counts as open until the body is written. `patience`: the client's time limit for each MiB.
     pub(crate) fn answer(self, bytes: Bytes, patience: Duration) -> Bytes {
         let mebibytes = u32::try_from(bytes.len() >> 20).unwrap_or(u32::MAX).saturating_add(1);
         self.expect_reading(Some(patience.saturating_mul(mebibytes)));
@@ -224,7 +226,7 @@ mod tests {
 
     use super::{Access, Budget, Condition, Connection, OWN_BYTES};
 
-    /// Regression test: some greedy connections took the whole budget, and no other one could write (Q12).
+    /// Regression test: a few connections used up the shared memory budget, so writes on all other connections failed (Q12).
     #[test]
     fn whatever_others_hold_a_small_request_finds_room() {
         let budget = Arc::new(Budget::new(1 << 20));

@@ -168,7 +168,8 @@ fn check_name(machine: &str, definition: &Definition) -> Result<(), Failure> {
     ))
 }
 
-/// Refuses a definition whose `migrate` names a state that the older version does not have. A version that was applied cannot be corrected.
+/// Refuses a definition whose `migrate` section renames a state that does not exist in the older version.
+/// The check runs before the proposal, because a stored version cannot be corrected.
 async fn check_migration(app: &App, definition: &Arc<Definition>) -> Result<(), Failure> {
     let checked = Arc::clone(definition);
     let unknown = app.node.read_stale(move |registry| registry.unknown_old_state(&checked)).await;

@@ -26,7 +26,7 @@ pub(crate) struct Reader {
 }
 
 enum State {
-    /// The reader catches up on past events from the state machine. New events wait in `news`.
+    /// The reader is catching up: it reads past events from the state machine. Meanwhile, live events are queued in `news`.
     Past {
         events: std::vec::IntoIter<FeedEvent>,
         through: Place,
@@ -41,7 +41,7 @@ enum State {
 pub(crate) enum End {
     /// The next event is no longer kept.
     Gone,
-    /// The node stops.
+    /// The feed cannot be read, because the node has stopped or failed.
     Failed,
 }
 
@@ -91,7 +91,8 @@ impl Reader {
         }
     }
 
-    /// Advances the position past events that the filter excludes. Otherwise the feed could evict the position of a reader with rare matches.
+    /// Moves the reader's position past events that its filter excludes.
+    /// Otherwise, with a filter that rarely matches, the position could become older than the oldest event that the feed keeps.
     pub(crate) fn pass(&mut self) {
         let State::News(news) = &self.state else { return };
         let through = self.app.hub.through();
@@ -115,7 +116,8 @@ async fn page(app: &App, place: Place, filter: &EventFilter) -> Result<FeedPage,
 }
 
 impl App {
-    /// The cluster part of all feed positions: a hash of the cluster id and of the start time of the feed. 0: there is no feed yet.
+    /// Returns the hash that identifies this cluster's change feed; each feed position contains it. Returns 0 if the feed has not started.
+    /// It is computed from the cluster id and the feed's start time.
     pub(crate) async fn feed_word(&self) -> u32 {
         if let Some(word) = self.feed_word.get() {
             return *word;
@@ -137,7 +139,7 @@ impl App {
         let (start, end) = match read().await? {
             Some(ends) => ends,
             None => {
-                // The feed starts with the first command that is applied at `FEED_LEVEL`, so propose a command without effect.
+                // The feed has not started yet. Any command applied at feature level `FEED_LEVEL` starts it, so propose a command without effect.
                 let nothing = Command::Hook { name: "none".to_owned(), change: HookChange::Remove };
                 self.node.propose(nothing).await.map_err(|error| Failure::propose(&error))?;
                 read().await?.ok_or_else(|| Failure::internal(Fate::NotAccepted))?
@@ -211,7 +213,7 @@ mod tests {
         // The reader has caught up, and now waits for new events from the hub.
         let nothing = tokio::time::timeout(Duration::from_millis(200), reader.next()).await;
         assert!(nothing.is_err(), "{nothing:?}");
-        // One entry with more events than the feed keeps.
+        // Overflow the feed with a single log entry: this transaction produces more events than the feed keeps.
         app.node.propose(Command::Transact((1..100).map(create).collect())).await.unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
         app.node.propose(create(100)).await.unwrap();

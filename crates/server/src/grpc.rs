@@ -240,7 +240,7 @@ async fn propose_all(
     let call = caller.begin(Role::Proposer, "/v1/proposals").await?;
     let (intake, answers) = lines(&caller.app, &call).map_err(|failure| status(&failure.into_problem()))?;
     let (sender, received) = mpsc::channel(STREAM_LEN_MAX);
-    // Both tasks end at the latest when the connection closes, because that drops the receiver of the channel.
+    // The two tasks spawned below cannot leak: both end when the client's connection closes.
     let (failed, failure) = oneshot::channel();
     tokio::spawn(async move {
         if let Err(status) = take(caller, request.into_inner(), intake).await {
@@ -430,7 +430,7 @@ fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// Reads messages of one type, and writes any message.
+/// A gRPC codec for dynamic protobuf messages. It decodes the message type of its descriptor, and encodes any type.
 struct DynamicCodec(MessageDescriptor);
 
 impl Codec for DynamicCodec {
@@ -627,7 +627,7 @@ mod tests {
         assert!(answers.message().await.unwrap().is_none());
         let bytes = stub.ready().await;
         bytes.unwrap();
-        // The message of a health check is empty, and the answer has the number 1 for "serving".
+        // A gRPC health check with an empty request must return status 1 (`SERVING`).
         let check = "/grpc.health.v1.Health/Check".parse().unwrap();
         let codec = ProstCodec::<super::Empty, Serving>::default();
         assert_eq!(
@@ -673,7 +673,7 @@ mod tests {
         assert!(status < 300, "{told}");
         let begin = std::time::Instant::now();
         for id in 0_u64.. {
-            // The limit only ends a test that hangs.
+            // The time limit is generous, because its only purpose is to end a test that hangs.
             assert!(begin.elapsed() < Duration::from_secs(180), "it still gets events");
             let body = json!({ "id": id.to_string() }).to_string();
             guarded.ask("POST", "/v1/machines/lifecycle/instances", &operator, &body).await;

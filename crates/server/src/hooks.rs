@@ -1,5 +1,6 @@
-//! Hooks: `/v1/hooks`, and the delivery of events to their addresses. The leader delivers, one event after the other. It reports its progress to the replicated
-//! table about once a second, so after a change of the leader a receiver may get some events again, but never misses one.
+//! Webhooks: the routes under `/v1/hooks`, and the delivery of events to each hook's URL.
+//! The leader sends the events in order, and stores its progress in the replicated state about once a second.
+//! So after a leader change a hook may get some events twice, but it never misses an event.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -62,7 +63,7 @@ pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
-    // `App::place` also starts the feed if necessary; `feed_word` below needs a started feed.
+    // Call `App::place` even if `from` is `None`: it starts the change feed, and `App::feed_word` returns 0 until the feed has started.
     let place = app.place(from).await?;
     let place = from.map(|_| place);
     let cluster = app.feed_word().await;
@@ -106,7 +107,7 @@ async fn change(app: &App, call: &Call, change: HookChange) -> Result<Response, 
 fn check_url(url: &str) -> Result<Uri, String> {
     let uri: Uri = url.parse().map_err(|error| format!("{error}"))?;
     match uri.scheme_str() {
-        // `GET /v1/hooks` shows the address to all operators, so a password in it would be no secret.
+        // Refuse a URL with credentials, because `GET /v1/hooks` shows the URL to all operators.
         _ if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) => {
             Err("it has a user or a password, which a hook does not send".to_owned())
         }
@@ -280,5 +281,5 @@ const BREAKER: BreakerPolicy = BreakerPolicy {
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which the leader records a hook's delivery progress in the replicated state.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The time limit for the answer of a receiver.
+/// The timeout of one HTTP request to a webhook.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);

@@ -22,7 +22,7 @@ pub(crate) struct Hub {
 struct Readers {
     /// Whether the hub's task is running. The task ends when there are no readers.
     is_running: bool,
-    /// All events up to this position were given to the readers.
+    /// The feed position up to which the hub has distributed all events to its subscribers.
     through: Place,
     /// Readers of one instance, by machine and id.
     of_instances: HashMap<(String, String), Vec<Subscription>>,
@@ -50,7 +50,7 @@ impl Hub {
         self.readers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All events up to this position were given to the readers.
+    /// Returns the feed position up to which the hub has distributed all events to its subscribers.
     pub(crate) fn through(&self) -> Place {
         self.readers().through
     }
@@ -123,14 +123,15 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
         let (filter, from) = (Arc::clone(&everything), after);
         let read = move |registry: &Registry| {
             let from = from.or(registry.feed_end())?;
-            // If unread events were evicted, skip to the end. The readers are unsubscribed below, and detect the gap on their next read.
+            // If the feed has evicted events that the hub has not read, skip to the end of the feed.
+            // The hub then unsubscribes all readers, and each reader detects the gap when it reads the feed itself.
             let page = registry.feed_after(from, &filter, PAGE_LEN);
             let end = registry.feed_end()?;
             Some((from, page.unwrap_or(FeedPage { events: Vec::new(), through: end })))
         };
         let found = node.read_stale(read).await.map(|found| found.value);
         let Ok(Some((from, page))) = found else {
-            // The node stops, or has no feed yet.
+            // The node is stopping, or the change feed has not started. Unsubscribe all readers and end the task.
             *hub.readers() = Readers::default();
             return;
         };

@@ -63,7 +63,8 @@ struct Lanes {
 
 /// The queue of unanswered batch lines for one instance. Only the first line was sent to the node.
 struct Lane {
-    /// The pending proposal of the first line. `None` if [`Answers`] has taken it, or if it was not sent because the previous line got no outcome.
+    /// The pending proposal for the batch line at the front of this queue.
+    /// `None` if [`Answers`] is already awaiting it, or if the line was not proposed because an earlier line got no outcome.
     first: Option<Sent>,
     later: VecDeque<CheckedLine>,
 }
@@ -102,7 +103,7 @@ impl Intake {
         lines: impl IntoIterator<Item = (Result<BatchLine, Failure>, Held)>,
     ) -> bool {
         let arrived = Instant::now();
-        // All lines are checked before the first is sent, so that they reach the node together and share a disk write.
+        // Validate all batch lines first and then propose them, so that the proposals reach the node together and share one disk write.
         let check = |(line, held): (Result<BatchLine, Failure>, Held)| {
             let lane = |line: &BatchLine| self.hasher.hash_one((&line.machine, &line.id));
             (line.as_ref().map_or(0, lane), line.and_then(|line| self.command(line)), held)
@@ -111,7 +112,7 @@ impl Intake {
         for (lane, command, held) in checked {
             let Ok(place) = self.slots.reserve().await else { return false };
             let refused = |answer| Slot::Answered(Box::new(answer));
-            // A client can prolong the wait for a free slot by not reading answers, so the token is checked after the wait.
+            // Recheck the caller's bearer token after `reserve`, not before: a client that reads no answers can make `reserve` wait for long.
             if self.checked.elapsed() > CHECK_INTERVAL {
                 self.checked = Instant::now();
                 if !access::is_valid(&self.lanes.app, self.caller.as_deref()).await {
@@ -170,7 +171,8 @@ impl Lanes {
         }
     }
 
-    /// Removes the answered first line from an instance's queue. Sends the next line only if the first line got an outcome (`is_decided`).
+    /// Removes the answered batch line from the front of an instance's queue, and proposes the next line.
+    /// If the answered line got no outcome (`is_decided` is false, e.g. after a timeout), the next line is not proposed.
     fn advance(&self, lane: u64, is_decided: bool) {
         let mut open = self.open();
         let Entry::Occupied(mut lane) = open.entry(lane) else { unreachable!("each open line has a lane") };
@@ -181,7 +183,7 @@ impl Lanes {
     }
 
     fn send(&self, (command, mut headers, arrived): CheckedLine) -> Sent {
-        // Add the time in the queue to the request's age, because the cluster may have forgotten the idempotency key meanwhile.
+        // Add the queueing time to the request's age. The cluster uses the age to detect a retry whose idempotency key it may have forgotten.
         headers.age = headers.age.saturating_add(arrived.elapsed());
         self.app.begin(headers, command, false, self.timeout)
     }

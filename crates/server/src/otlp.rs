@@ -34,7 +34,7 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// Starts the export if there is a collector. It ends after the last request of the server.
+    /// Spawns the task that exports spans, if a collector is configured. The task ends at shutdown, after the server's last request.
     pub(crate) fn start(app: &App, config: &ServerConfig) -> Option<JoinHandle<()>> {
         let export = Export {
             node: config.node.id,
@@ -113,7 +113,7 @@ impl Export {
         let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await;
         let stream = TokioIo::new(stream.map_err(|error| error.to_string())?);
         let (mut sender, connection) = handshake(stream).await.map_err(|error| error.to_string())?;
-        // The connection ends when the sender and the answer are dropped.
+        // This block drops `sender` and the response when it finishes. That closes the connection, so `join!` can return.
         let asking = async move { sender.send_request(request).await.map(|answer| answer.status()) };
         let (status, _) = tokio::join!(asking, connection);
         match status {

@@ -90,7 +90,8 @@ fn first_operator(call: &Call) -> String {
     )
 }
 
-/// Proposes a change, and answers when it is in force on all nodes. `operates`: the principal is an operator after the change.
+/// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes.
+/// `operates`: whether the principal has the role operator after the change.
 async fn submit(
     app: &App,
     call: &Call,
@@ -104,11 +105,12 @@ async fn submit(
     translate::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
     let table = app.node.read(Registry::principals).await.map_err(|error| Failure::read(&error))?;
     app.needs_level("principals need", PRINCIPALS_LEVEL).await?;
-    // Two concurrent changes could still remove the last operator. The setting `access.operators` then restores access.
+    // Refuse to remove the last operator. Two concurrent changes can both pass this check; the setting `access.operators` then restores access.
     if app.access.operators.is_empty() && !operates && !table.has_operator(&name) {
         return Err(refused("after this change the cluster would have no operator", first_operator(call)));
     }
-    // Once the first operator is added, other client certificates are no longer operators by default. Do not lock the caller out.
+    // Until the first operator is added, every client certificate has operator rights.
+    // So the first operator must be the caller, or the caller would lose its rights.
     let is_first = operates && app.access.operators.is_empty() && !table.has_operator("");
     if is_first && call.caller.as_ref().is_some_and(|caller| !caller.is_node() && caller.name != name) {
         return Err(refused("after this change you would have no rights", first_operator(call)));

@@ -37,7 +37,7 @@ pub(crate) async fn readyz(app: App, call: Call) -> Result<Response, Failure> {
 pub(crate) async fn metrics(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let sizes = app.node.read_stale(|registry| (registry.instances(), registry.bytes()));
-    // A node that hangs still shows its other metrics.
+    // Read the size of the state with a timeout, so that `/metrics` still answers if the node hangs.
     if let Ok(Ok(Stale { value: (instances, bytes), .. })) = tokio::time::timeout(PATIENCE, sizes).await {
         app.telemetry.instances.set(i64::try_from(instances).unwrap_or(i64::MAX));
         app.telemetry.state_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));

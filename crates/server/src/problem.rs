@@ -27,7 +27,7 @@ impl Failure {
         Failure::new(ProblemCode::Malformed, detail, hint)
     }
 
-    /// A failed read after a command that was applied.
+    /// Builds the error for a request whose command was applied, but whose subsequent read failed. Its fate is `Applied`.
     pub(crate) fn late_read(error: &ReadError) -> Failure {
         let mut failure = Failure::read(error);
         failure.problem.fate = problem::Fate::Applied;
@@ -108,7 +108,7 @@ impl Failure {
         Failure::new(code, error.to_string(), hint)
     }
 
-    /// A failed change of the cluster.
+    /// Builds the error answer for a failed membership change or leadership transfer.
     pub(crate) fn cluster(error: &ClusterError) -> Failure {
         let (code, hint) = match error {
             ClusterError::NoLeader { .. } => {
@@ -366,7 +366,7 @@ mod tests {
         }
     }
 
-    /// The test generates the rows from the errors, so the documentation is complete and correct.
+    /// Generates a table row for each error of a node, and checks that `docs/http.md` contains these rows.
     #[test]
     fn every_error_of_a_node_has_a_fate_a_status_and_an_exit_code_in_the_documentation() {
         let mut table =

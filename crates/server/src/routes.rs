@@ -1,4 +1,4 @@
-//! The table of routes. It is used to find the handler of a request, by `GET /`, and for the answers to unknown paths and methods.
+//! The table of HTTP routes. It maps requests to handlers. The route list of `GET /` and the errors for unknown routes are also built from it.
 
 use std::pin::Pin;
 
@@ -23,7 +23,7 @@ pub(crate) struct Route {
     pub(crate) method: &'static str,
     pub(crate) path: &'static str,
     pub(crate) does: &'static str,
-    /// The role that a client needs if the server has certificates. `None`: everyone may use the route, because probes have no certificates.
+    /// The role that a client needs if the server uses TLS. `None`: the route is public, like the health probes.
     pub(crate) needs: Option<Role>,
     pub(crate) handler: Handler,
 }
@@ -495,7 +495,7 @@ pub(crate) mod tests {
     }
 
     impl Guarded {
-        /// Adds a principal for each grant. Its name is `p0`, `p1` and so on.
+        /// Starts a test server with one principal for each element of `grants`. The principals are named `p0`, `p1` and so on.
         pub(crate) async fn start(grants: &[Grant], level: u16) -> Guarded {
             let directory = tempfile::tempdir().unwrap();
             let mut config = ServerConfig::default();
@@ -592,7 +592,7 @@ pub(crate) mod tests {
         let (status, first) = guarded.ask("POST", create, &[one, key], r#"{"id":"a"}"#).await;
         assert_eq!(status, 201, "{first}");
         assert_eq!(guarded.ask("POST", create, &[one, key], r#"{"id":"a"}"#).await, (201, first));
-        // Idempotency keys are separate for each principal. Otherwise this request would be rejected as `key_reused`.
+        // Another principal may use the same idempotency key for a different request, without the rejection `key_reused`.
         let (status, body) = guarded.ask("POST", create, &[other, key], r#"{"id":"b"}"#).await;
         assert_eq!(status, 201, "{body}");
 
@@ -684,7 +684,7 @@ pub(crate) mod tests {
         guarded.server.shutdown_with_all().await;
     }
 
-    /// A node of an older release could not read a command that adds a principal.
+    /// Adding a principal must be refused while the cluster's feature level is too low: nodes of an older release cannot decode the command.
     #[tokio::test]
     async fn no_principal_enters_the_log_before_all_nodes_understand_it() {
         let mut guarded = Guarded::start(&[], 1).await;

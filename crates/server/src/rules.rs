@@ -1,4 +1,4 @@
-//! The local data for the checks of a request: the operators for `access.rs`, and the host names for `admission.rs`.
+//! Node-local data for admitting requests: the configured operators (used by `access.rs`) and the allowed host names (used by `admission.rs`).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};

@@ -271,8 +271,8 @@ fn bound(
             Some(listener) => listener,
             None => TcpListener::bind(address)?,
         };
-        // By default only 128 connections can wait to be accepted, and TCP retries the others after a second. The system lowers
-        // this request to its own maximum.
+        // Ask for the largest listen backlog; the kernel caps the value. With the default of 128, further clients that connect at the same moment
+        // would wait a second for a TCP retransmission.
         socket2::SockRef::from(&listener).listen(i32::MAX)?;
         listener.set_nonblocking(true)?;
         let bound = listener.local_addr()?;
@@ -301,7 +301,7 @@ mod tests {
     use std::net::TcpStream;
     use std::time::Duration;
 
-    /// Regression test: of clients that connected at the same moment, all but 128 had to wait for a retry of TCP.
+    /// Regression test: the listen backlog was 128. If more clients connected at once, they had to wait for a TCP retransmission.
     #[test]
     fn many_connections_can_wait_to_be_accepted() {
         let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();

@@ -299,7 +299,7 @@ pub(crate) fn find(key: &str) -> Result<&'static Setting, String> {
     }
 }
 
-/// The setting of an environment variable: `QUORATE_LISTEN__API` is `listen.api`. Variables without `__` belong to the client.
+/// Maps the name of an environment variable to a setting: `QUORATE_LISTEN__API` gives `listen.api`. `None` for names of any other form.
 pub(crate) fn key_of_variable(name: &str) -> Option<String> {
     let (section, key) = name.strip_prefix("QUORATE_")?.split_once("__")?;
     Some(format!("{}.{}", section.to_ascii_lowercase(), key.to_ascii_lowercase()))

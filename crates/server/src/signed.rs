@@ -12,7 +12,8 @@ use crate::app::App;
 use crate::call::Call;
 use crate::problem::Failure;
 
-/// Reads and verifies a signed proposal. The expiry is not checked here, so that a late retry of an applied proposal gets the original reply.
+/// Parses a signed proposal and verifies its signature. Only the state machine checks the expiry time.
+/// So a retry of an applied proposal gets the original reply, even after the proposal has expired.
 pub(crate) async fn admit(
     app: &App,
     call: &Call,
@@ -148,7 +149,7 @@ mod tests {
         let (status, body) = ask("p0", "a", &signed, &[("quorate-actor", "bob")]).await;
         assert!(status == 400 && body.contains("not signed"), "{body}");
 
-        // The expiry is checked in `apply`, so a retry of an applied proposal still gets the original reply.
+        // An expired signed proposal is rejected. The state machine does this check, so that it does not affect retries of applied proposals.
         let expired = with(&|text| (text.until_ms, text.key) = (1, "old".to_owned()), 1);
         let (status, body) = ask("p0", "a", &expired, &[]).await;
         assert!(status == 403 && body.contains("time limit"), "{body}");

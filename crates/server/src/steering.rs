@@ -66,8 +66,8 @@ pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(200, &MemberChanged { id }))
 }
 
-/// Sends a request to the leader within the caller's timeout. Nothing is sent while no leader is known, so after a timeout without a leader the
-/// caller knows that nothing was changed.
+/// Waits for a leader and then sends `request` to it, both within the caller's timeout.
+/// If no leader is known in time, the error is `NoLeader`, which tells the caller that nothing was changed.
 async fn ask_leader<T>(
     app: &App,
     call: &Call,

@@ -46,7 +46,7 @@ impl hyper::body::Body for Parts {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let this = self.get_mut();
         let Some(exchange) = &this.exchange else { return Poll::Ready(None) };
-        // The previous chunk is written, so the client now waits for the server: suspend the client's read timeout.
+        // The client cannot read while the server is still producing the next chunk, so clear the client's deadline for reading.
         exchange.expect_reading(None);
         let part = ready!(this.parts.poll_recv(context));
         let mut part = match (part, this.left) {

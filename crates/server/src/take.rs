@@ -30,12 +30,13 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
     let take = Take { machine: machine.clone(), state, event, condition, data, roles };
     let (line, actor) = (app.lines.of(&machine, &take.state), call.write_headers()?.actor);
-    // A waiting call may propose several times. Each attempt has its own request id, for which the cluster keeps the reply. So a retried call must
-    // replay the earlier attempts to find their result, unless the caller marks the call as new.
+    // A `take` that waits may make several proposals, each with its own request id. If the client retries the call, one of them may have taken an
+    // instance already. So a possible retry (`is_repeated`) sends the same proposals again, to get their stored replies.
     let (waits, first) = (!wait.is_zero(), call.number::<u64>("after")?);
     let is_repeated = call.write_headers()?.request_id.is_some()
         && (first.is_none() || call.header(QUORATE_AGE_MS)? != Some("0"));
-    // Replies up to the log index `before` belong to an earlier call. The read also ensures that this node knows all existing instances.
+    // `before` is a log index: a reply at or below it is a stored reply to an earlier call.
+    // `read_index` also lets this node catch up, so that it sees all existing instances.
     let mut before = match (is_repeated, waits) {
         (true, _) => None,
         (false, true) => Some(app.read_index().await?),
@@ -83,20 +84,20 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(outcome.meaning().status, &outcome))
 }
 
-/// Waits until this node sees an instance for which the event is possible. This writes no entry of the log.
+/// Waits until the local state has an instance that the `take` request could get. This only reads; it proposes nothing.
 async fn appears(app: &App, take: &Take, actor: Option<&str>) {
     loop {
         let seen = app.node.inspect(|status| status.applied_index);
         if is_there(app, take, actor).await {
             return;
         }
-        // The pause limits polling under load. The timeout is needed because a guard that reads `now` can become true without a new entry.
+        // Pause to limit the polling rate, then wait for a new entry. The wait has a timeout: a time-based guard can become true without an entry.
         tokio::time::sleep(LOOK_PAUSE).await;
         let _ = tokio::time::timeout(LOOK_AGAIN, app.node.wait(|status| status.applied_index > seen)).await;
     }
 }
 
-/// Whether this node sees an instance for which the event is possible.
+/// Whether the local state has an instance that the `take` request could get.
 async fn is_there(app: &App, take: &Take, actor: Option<&str>) -> bool {
     let (wanted, actor) = (take.clone(), actor.map(str::to_owned));
     let found = app
@@ -113,7 +114,8 @@ async fn large_context(app: &App, taken: &TakenReply) -> Result<Map<String, Valu
     Ok(found.map(|instance| instance.context).unwrap_or_default())
 }
 
-/// The headers of one attempt to take an instance. Each attempt needs a new request id, or the cluster would repeat its reply "none".
+/// Builds the headers for one attempt to take an instance. Each attempt gets its own request id.
+/// With the same id, the cluster would return the stored reply of the previous attempt: "no instance available".
 fn headers_of(call: &Call, attempt: u64) -> Result<WriteHeaders, Failure> {
     let mut headers = call.write_headers()?;
     if attempt > 0 {

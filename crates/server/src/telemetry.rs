@@ -151,7 +151,7 @@ impl Telemetry {
 pub(crate) async fn guarded(handler: impl Future<Output = Result<Response, Failure>>) -> Response {
     let mut handler = pin!(handler);
     poll_fn(|context| {
-        // After a panic this returns an answer, so the handler is not polled again.
+        // `AssertUnwindSafe` is correct here: after a panic the future completes with an error, so the handler is never polled again.
         match catch_unwind(AssertUnwindSafe(|| handler.as_mut().poll(context))) {
             Ok(poll) => poll.map(IntoResponse::into_response),
             Err(_) => {

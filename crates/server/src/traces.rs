@@ -1,5 +1,5 @@
-//! The trace of a request (W3C Trace Context and Baggage): its id appears in the lines of the log, and a sampled request becomes a span for the
-//! collector. The leader adds the steps of the proposal; `otlp.rs` sends both.
+//! Distributed tracing of requests (W3C Trace Context and Baggage). The trace id appears in the server's log messages.
+//! Each sampled request becomes a span, and the leader adds spans for its proposal. `otlp.rs` exports the spans.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,7 +50,7 @@ pub(crate) struct RequestTrace {
     pub(crate) parent_id: Option<String>,
     /// The id of this request's span.
     pub(crate) span_id: String,
-    /// Whether the request is sampled and there is a collector. Only then the leader records its steps.
+    /// Whether the trace is exported: the request is sampled, and a collector is configured. If false, the leader records no spans for it.
     pub(crate) is_exported: bool,
     pub(crate) baggage: Option<String>,
     begin: SystemTime,
@@ -162,7 +162,7 @@ pub(crate) fn random_id<const BYTES: usize>() -> Option<String> {
     Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// The longest baggage that is sent to the leader, in bytes. The log holds it with the command.
+/// The maximum size of a request's W3C baggage, in bytes. The baggage is stored in the Raft log with the command.
 const BAGGAGE_BYTES_MAX: usize = 960;
 /// How many spans may wait for the export.
 const SPANS_LEN_MAX: usize = 1_024;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::problem::Failure;
 use crate::telemetry::Telemetry;
 
-/// Parses the data in a history. It was checked before it was proposed, so this does not fail.
+/// Parses the JSON `data` of a history record. The data was validated before it was proposed, so a failure is an internal error.
 pub(crate) fn read_data(text: &str) -> Result<Map<String, Value>, Failure> {
     serde_json::from_str(text).map_err(|error| {
         tracing::error!(%error, "the data of a history record is not a JSON object");

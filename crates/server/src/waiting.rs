@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// One queue of waiting `take` requests for each machine and state. Only the first request polls, so a new instance does not wake them all.
+/// The queues of waiting `take` requests, one for each machine and state.
+/// Only the request at the front of a queue looks for instances, so a new instance does not wake all requests.
 #[derive(Debug, Default)]
 pub(crate) struct Lines(Mutex<HashMap<(String, String), Weak<Line>>>);
 

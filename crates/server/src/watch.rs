@@ -35,7 +35,7 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     let reader = Reader::new(&app, filter, app.place(from).await?);
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
     let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
-    // The task ends at the latest when the connection closes, because that drops the receiver of the channel.
+    // The spawned task cannot leak: when the connection closes, the task's next send fails and it returns.
     tokio::spawn(send(app, reader, call.caller.clone(), call.connection.hold(), sender));
     Ok(Parts { parts, left: None, exchange, patience }.answer("text/event-stream"))
 }
@@ -87,7 +87,7 @@ async fn send(
             let problem = serde_json::to_string(&problem(end)).unwrap_or_default();
             part.push_str(&format!("event: end\ndata: {problem}\n\n"));
         }
-        // Reserve memory for two chunks: this chunk may wait here while the previous chunk is still buffered in the connection.
+        // Reserve twice the size of this response chunk, because the previous chunk may still be in the connection's write buffer.
         if !held.grow_to(2 * part.len()) {
             tracing::debug!("a reader of the feed has no memory for its next events");
             return;

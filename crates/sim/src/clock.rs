@@ -47,7 +47,7 @@ pub(crate) struct Timer {
     clock: Clock,
     /// The clock reading at which the node's next tick is due.
     next_tick_us: u64,
-    /// How many ticks from `next_tick_us` on lie before the next deadline.
+    /// The number of upcoming ticks that the node may sleep through. The tick after them is the node's deadline.
     skips: u64,
     /// The time of the node's scheduled alarm, if there is an alarm.
     alarm_us: Option<u64>,
@@ -91,7 +91,7 @@ impl Timer {
         false
     }
 
-    /// The node's clock was changed.
+    /// Replaces the timer's clock after a change of the node's clock, and updates the alarm.
     pub(crate) fn on_clock(&mut self, scene: &mut Scene, clock: Clock) {
         self.clock = clock;
         self.set_alarm(scene);

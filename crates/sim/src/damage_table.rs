@@ -38,7 +38,7 @@ pub struct Row {
 /// Runs the given damage patterns. Returns one row for each number of damaged copies, from 0 to 12.
 ///
 /// # Errors
-/// The first rule that was broken: a pattern that could recover and did not, or a pattern that could not and had a leader, or any rule of the simulator.
+/// When the cluster does not recover from recoverable damage, elects a leader despite unrecoverable damage, or breaks another rule.
 pub fn run(patterns: impl IntoIterator<Item = u16>) -> Result<[Row; 13], Violation> {
     let origin = Origin::make()?;
     let mut rows = [Row::default(); 13];
@@ -81,7 +81,7 @@ impl Origin {
         Ok(Origin { disks, entries })
     }
 
-    /// True if the cluster recovered by itself; false if it was safely unavailable until a copy was put back.
+    /// Runs a cluster with one damage pattern. Returns true if it recovered by itself, and false if a node's files had to be restored first.
     fn try_pattern(&self, pattern: u16) -> Result<bool, Violation> {
         let seed = u64::from(pattern) + 1;
         let mut rng = Rng::new(seed);

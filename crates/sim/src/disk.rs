@@ -59,10 +59,10 @@ struct State {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// Changes of names without a sync of their folder. Invariant: applied to `durable_names` in order, they give `names`.
+    /// The file creations, renames and removals whose folder is not synced yet. Invariant: applying them to `durable_names` in order gives `names`.
     pending_names: Vec<(String, NameChange)>,
     locks: BTreeMap<String, Weak<()>>,
-    /// How often the disk has crashed: a file that was opened in an earlier life is stale.
+    /// The number of crashes of the disk so far. It is used to reject file handles that were opened before the last crash.
     life: u64,
     operations: u64,
     operations_left: Option<u64>,
@@ -72,7 +72,7 @@ struct State {
     counts: BTreeMap<Fault, u64>,
 }
 
-/// A change of the names in one folder.
+/// The creation, renaming or removal of a file in one folder.
 #[derive(Clone, Debug)]
 enum NameChange {
     Insert { name: String, inode: usize },
@@ -109,7 +109,7 @@ impl SimDisk {
         SimDisk(Rc::new(RefCell::new(state)))
     }
 
-    /// A loss of power. Each unsynced write and name is kept or lost independently, and writes are torn at sector boundaries.
+    /// Simulates a power loss. Each unsynced write or change of a file name is kept or lost independently. Writes may be torn at sector boundaries.
     pub fn crash(&self) {
         self.0.borrow_mut().crash(Outcome::Chance);
     }
@@ -165,7 +165,7 @@ impl SimDisk {
         let full: Vec<usize> =
             inodes.into_iter().filter(|inode| state.inodes[*inode].on_disk().len() > 0).collect();
         let Some(inode) = rng.pick(&full) else { return false };
-        // No reader looks at the zeros after the last write, so the next byte that is not zero is damaged.
+        // Prefer a non-zero byte: damage in the unused, zero-filled end of a file would never be read.
         let durable = state.inodes[*inode].on_disk();
         let from = below(rng, durable.len());
         let at = durable.next_not_zero(from).unwrap_or(from);
@@ -178,7 +178,7 @@ impl SimDisk {
         self.0.borrow().counts.get(&fault).copied().unwrap_or(0)
     }
 
-    /// All file names as reads see them.
+    /// The names of all files, including names that are not durable yet.
     pub fn names(&self) -> Vec<String> {
         self.0.borrow().names.keys().cloned().collect()
     }
@@ -189,7 +189,7 @@ impl SimDisk {
         state.names.get(name).map(|inode| state.inodes[*inode].current().to_vec())
     }
 
-    /// Replaces the contents of a file durably, without faults: damage by a test, or a file from another disk.
+    /// Replaces the contents of a file durably, bypassing fault injection. Tests use this to damage a file, or to copy it from another disk.
     pub fn plant(&self, name: &str, bytes: &[u8]) {
         let mut state = self.0.borrow_mut();
         let inode = state.inodes.len();
@@ -206,7 +206,7 @@ impl SimDisk {
     }
 }
 
-/// Whether [`SimDisk::crash_after`] has caused an error.
+/// Whether `error` comes from the simulated stop that [`SimDisk::crash_after`] has scheduled.
 pub fn is_stop(error: &io::Error) -> bool {
     error.to_string() == STOPPED
 }
@@ -396,7 +396,7 @@ impl State {
         self.stopped = false;
     }
 
-    /// Counts a change, or refuses it because the file system is read-only.
+    /// Counts an operation that modifies the disk. Fails if the file system is read-only or the disk has stopped.
     fn change(&mut self) -> io::Result<()> {
         self.check_running()?;
         if self.faulty(Fault::ReadOnly) {
@@ -405,7 +405,7 @@ impl State {
         self.step()
     }
 
-    /// Counts a change or a sync, or refuses it because the disk has stopped.
+    /// Counts a modification or a sync of the disk. Fails once the number of operations allowed by `crash_after` is used up.
     fn step(&mut self) -> io::Result<()> {
         self.check_running()?;
         if let Some(left) = &mut self.operations_left {
@@ -462,7 +462,8 @@ impl State {
         happens
     }
 
-    /// The offset from which a read of this length takes its bytes. A read of most of a file cannot be misdirected within the file.
+    /// The offset at which a read really starts: `from`, or a random sector if the fault `MisdirectRead` occurs. The fault is
+    /// possible only if the file is at least one sector longer than the read.
     fn aim(&mut self, inode: usize, from: usize, len: usize) -> usize {
         let places = (self.inodes[inode].current().len() - len) / SECTOR;
         if len > 0 && places > 0 && self.faulty(Fault::MisdirectRead) {
@@ -531,7 +532,7 @@ impl NameChange {
     }
 }
 
-/// Removes the name, unless it belongs to another file by now.
+/// Removes `name` from the table of file names, but only if the name still refers to `inode`.
 fn take_away(names: &mut BTreeMap<String, usize>, name: &str, inode: usize) {
     if names.get(name) == Some(&inode) {
         names.remove(name);

@@ -49,7 +49,7 @@ impl Ended {
     }
 }
 
-/// Runs a world to its end. A panic of the parts under test is a finding like any other.
+/// Runs a simulation to its end. A panic in the code under test is caught and returned as `Ended::Panicked`.
 pub fn attempt(world: &mut World) -> Ended {
     match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(Ok(report)) => Ended::Held(report),

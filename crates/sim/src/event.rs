@@ -7,12 +7,12 @@ use quorate_replica::effect::FetchPurpose;
 
 use crate::request::{ClientId, Request, Response};
 
-/// A scheduled event. An event of a running node names the node's current start (`Life`), so the event is ignored after a crash.
+/// A scheduled event of the simulation. An event for a running node identifies its process (`Life`), and is ignored if that process has crashed.
 #[derive(Debug)]
 pub enum Event {
     /// The alarm of a node's clock rings.
     Tick(Life),
-    /// A part of a node has work to do.
+    /// A component of a running node, such as the replica, the log worker or the applier, executes its next step.
     Work(Life, Work),
     /// A message arrives as bytes.
     Arrive {
@@ -60,15 +60,15 @@ pub enum Event {
     PutBack(NodeId),
     /// A node is cut off in both directions.
     Isolate(NodeId),
-    /// All links are restored, and the process of a node on an older copy of its disk is paused for a moment. So the node learns that
-    /// its disk is an older copy in the same turn in which `by` asks for its vote.
+    /// Restores all links and briefly pauses `node`, which runs on an older copy of its disk. When the node resumes, it gets two
+    /// inputs in one turn: a peer's warning that its disk is outdated, and a vote request from `by`.
     WakeOlderCopy {
-        /// The node on the older copy.
+        /// The node that runs on an older copy of its disk.
         node: NodeId,
         /// The node that stands for election.
         by: NodeId,
     },
-    /// A second process of a node starts on the copy of its disk, while the first one runs.
+    /// A second process of a node starts on an earlier copy of the node's disk, while the first process keeps running.
     StartCopy(NodeId),
     /// The process of a node dies, and is started again at once.
     Flap(NodeId),
@@ -92,7 +92,7 @@ pub enum Event {
 /// The work of a part of a running node. A crash may happen between any two of these events.
 #[derive(Debug)]
 pub enum Work {
-    /// The replica steps its inputs and carries out the effects.
+    /// The replica processes its queued inputs, and the resulting effects are executed.
     Turn,
     /// The log worker writes the next batch from its queue.
     LogWrite,
@@ -102,12 +102,12 @@ pub enum Work {
     FetchPlan(Fetch),
     /// The entries are read back from the log.
     FetchRead {
-        /// The reason for the read.
+        /// Why the replica needs the entries from the log.
         purpose: FetchPurpose,
-        /// The positions of the entries. The plan is boxed because it is rare.
+        /// The positions of the requested entries in the log files. Boxed, so that this rare variant does not enlarge every event.
         plan: Box<ReadPlan>,
     },
-    /// The applier takes its next piece of work.
+    /// The applier executes its next task: it applies a batch, serves a read, or takes or restores a snapshot.
     Apply,
     /// A snapshot that was taken is written.
     SnapshotWrite,
@@ -122,11 +122,11 @@ pub enum Work {
     },
     /// A piece of a snapshot is read for a peer.
     ReadPiece {
-        /// The peer that asked for the piece.
+        /// The peer that requested the snapshot piece.
         to: NodeId,
         /// The last entry that the snapshot covers.
         last: EntryId,
-        /// The number of the piece.
+        /// The number of the requested piece within the snapshot.
         piece: u64,
     },
     /// A received piece of a snapshot is stored.

@@ -168,7 +168,7 @@ impl Faults {
             | Class::LargeLost
             | Class::LargeLostOfLeader => self.act_on_links(scene, class, anyone, target),
             Class::Pause | Class::Suspend | Class::DiskStall | Class::SlowDisk => {
-                // Prefer the leader: when it resumes, old responses in its inbox can make it believe that it still leads.
+                // Prefer to delay the leader: when it resumes, old responses in its inbox can make it believe that it still leads.
                 let node = if self.rng.chance(500) { target } else { anyone };
                 self.delay(scene, members, class, node)
             }
@@ -198,7 +198,8 @@ impl Faults {
                 let asked = if self.rng.chance(500) { target } else { anyone };
                 let Some(member) = members.get_mut(&asked) else { return false };
                 let struck = member.on_cluster(scene, ClusterRequest::Transfer { to });
-                // Cut the incoming links: a leader that wrongly kept its lease would not hear its successor, and would serve stale reads.
+                // Test that a transfer ends the lease. With its incoming links cut, the old leader cannot learn of its successor,
+                // so it would serve stale reads if it kept the lease.
                 if scene.profile.limits.leases.drift_percent > 0 && self.rng.chance(500) {
                     isolate(scene, asked, false, true);
                 }
@@ -221,7 +222,7 @@ impl Faults {
         if early || !sound || scene.members_change || scene.nodes.len() < 3 {
             return false;
         }
-        // Prefer a node in an old term: its copy may hold entries of a former leader, at indices where other entries are committed later.
+        // Prefer a node with an outdated term: the copy of its disk may then hold uncommitted entries that conflict with later commits.
         let term_of = |member: &Member| member.status().map(|status| status.term);
         let newest = members.values().filter_map(term_of).max();
         let replaced = members.iter().find(|(_, member)| member.is_running() && term_of(member) < newest);
@@ -230,13 +231,13 @@ impl Faults {
         member.copy_disk(Rng::new(self.rng.next_u64()));
         let after_us = self.rng.between(SECOND_US / 20, 4 * SECOND_US);
         if self.rng.chance(500) {
-            // Restart the node, so that its peers see a later start than the copy has recorded.
+            // Restart the node after its disk was copied. Its peers then see a higher start number, by which they can detect the copy as outdated.
             scene.after(after_us / 2, Event::Flap(node));
         }
         let is_second = class == Class::SecondProcess;
         scene.after(after_us, if is_second { Event::StartCopy(node) } else { Event::PutBack(node) });
         if !is_second && self.rng.chance(300) {
-            // Isolate the restored node until its wait for its peers after the start has timed out.
+            // After a start, a node waits a limited time for its peers before it votes. Isolate the restored node until that time is over.
             let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
             scene.after(after_us, Event::Isolate(node));
             let back_us = after_us + self.rng.between(timeout_us, 4 * timeout_us) + SECOND_US / 5;
@@ -276,7 +277,7 @@ impl Faults {
         asked.on_cluster(scene, ClusterRequest::Change(change))
     }
 
-    /// A new node that no other node knows yet.
+    /// Creates a node with an empty disk and the next id, and schedules its start. The node is not a member yet.
     fn new_node(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) -> NodeId {
         let last = scene.nodes.last().expect("there are nodes");
         let node = NodeId::new(last.get() + 1);
@@ -328,9 +329,9 @@ impl Faults {
         let calm = scene.profile.calm;
         let all_run = members.values().all(Member::is_running) && members.values().any(Member::leads);
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
-        // A successor that dies during a transfer costs an election timeout, as the death of a leader does.
+        // A calm run must not pause its commits, so stop no node during a leadership transfer: losing the successor would cost an election timeout.
         let hands_over = scene.checks.calm.hands_over(scene.now_us, scene.checks.leaders(), timeout_us);
-        // While the node is down, the leader may need all other nodes for a quorum, so none of them may lag.
+        // In a calm run, stop a node only if no node lags: the leader may need all remaining nodes to commit without a pause.
         let committed = scene.checks.committed().0;
         let lags = scene.network.is_limited()
             || members.keys().any(|node| scene.checks.applied(*node).0 + CALM_LAG_MAX < committed);
@@ -342,7 +343,7 @@ impl Faults {
         let away_us = self.rng.between(10, 24) * timeout_us;
         scene.after(away_us, Event::Restart(node));
         if calm && self.rng.chance(300) {
-            // For a while after its restart, the node answers heartbeats but receives no entries.
+            // Drop large messages to the node, so that for a while after its restart it receives heartbeats but no commands.
             scene.network.limit_len_to(node, LARGE_BYTES);
             scene.after(away_us + self.rng.between(8, 12) * timeout_us, Event::Heal);
         }
@@ -398,12 +399,12 @@ impl Faults {
         scene.nodes.len() > 1
     }
 
-    /// Delays all messages to the leader. Then either the leader's messages are lost and another node is elected, while old responses
-    /// still reach the old leader; or the leadership changes several times and returns to the leader before the responses arrive.
+    /// Delays all messages to the leader, so that it receives outdated responses. One of two cases follows. In the first, the leader's outgoing links
+    /// are cut and a node starts an election. In the second, several nodes start elections, and the old leader starts the last.
     fn make_answers_late(&mut self, scene: &mut Scene, anyone: NodeId, leader: NodeId) {
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
         let comes_back = self.rng.chance(500);
-        // A leader that gets no answer for an election timeout steps down.
+        // If the leader must keep its role, the delay stays below one election timeout. After that long without responses, it would step down.
         let extra_us = if comes_back {
             self.rng.between(timeout_us / 2, 3 * timeout_us)
         } else {
@@ -424,8 +425,8 @@ impl Faults {
         scene.after(extra_us, Event::Overthrow { by: leader, unheard: None });
     }
 
-    /// Isolates the leader and lets it append more entries than the other nodes commit meanwhile. The snapshot that it is offered
-    /// later ends at an index within its own log, but with a different term.
+    /// Gives the leader a long log that conflicts with the cluster's log: isolates it, and sends it more writes than the other nodes get. A snapshot
+    /// that the old leader receives later may then end at an index that its log holds with a different term.
     fn grow_foreign_log(
         &mut self,
         scene: &mut Scene,
@@ -533,8 +534,8 @@ impl Faults {
         node: NodeId,
     ) -> bool {
         let early = scene.now_us < scene.profile.faults.damage_from_us;
-        // The limit on damaged disks is based on the initial members, so no disk is damaged after a membership change. No disk is
-        // damaged during a repair either, because the repair needs the copies on the other nodes.
+        // Damage must stay limited to a minority of the voters, which `may_damage` cannot ensure after a membership change.
+        // Damage during a repair is skipped too, because the repair needs the copies on the other nodes.
         let repairing = members.values().any(|member| member.store() == Store::Repairing);
         if class.damages() && (early || repairing || scene.members_change || !may_damage(members, node)) {
             return false;
@@ -568,7 +569,7 @@ impl Faults {
                 member.note_damage(Store::Lied);
                 disk.inject(Fault::SyncLie, self.rng.below(10));
             }
-            // Wipe a node only if all peers know its old incarnation: a peer trusts the first incarnation that it sees.
+            // Wipe a node only if all peers have recorded its incarnation. A peer without that record could not detect the new, empty disk.
             _ if known + 1 == scene.nodes.len() => {
                 member.wipe(scene, Rng::new(self.rng.next_u64()));
                 scene.after(self.rng.below(SECOND_US), Event::Restart(node));

@@ -17,7 +17,7 @@ use crate::words;
 pub(crate) struct Invitation {
     /// Creates an instance of the user's state machine.
     pub(crate) machine: Arc<MakeMachine>,
-    /// Draws the next command of a client.
+    /// Generates a random, encoded command for the user's state machine.
     pub(crate) command: Arc<dyn Fn(&mut Rng) -> Bytes + Send + Sync>,
     /// Formats an encoded command as text.
     pub(crate) show_command: fn(&Bytes) -> String,
@@ -68,7 +68,7 @@ pub(crate) struct Guest {
     machine: Machine,
     /// The time of the next timer of the state machine.
     pub(crate) wake_at_ms: Option<u64>,
-    /// The snapshot after the last command; none before the first.
+    /// The snapshot of the user's state machine after the last applied command; `None` before the first command.
     snapshot: Option<Bytes>,
     /// The result of each applied command, for the comparison between nodes.
     told: Vec<Told>,

@@ -6,7 +6,7 @@ use crate::faults::expected_of_ambushes;
 use crate::network::NetworkCounters;
 use crate::profile::DRAWN;
 
-/// Every name that must have been counted at least once over many runs.
+/// The names of the coverage counters that must be hit at least once over many runs.
 pub fn expected() -> Vec<&'static str> {
     let faults = CLASSES.iter().map(|class| class.name());
     let drawn = DRAWN.map(|(name, _)| name);

@@ -72,7 +72,7 @@ impl StateMachine for Host {
                 return;
             }
         }
-        // If no timer is due at all, the ledger's assertions report the wrong call.
+        // If `wake` was called although no timer is due, an assertion in `Ledger::wake` fails.
         self.ledger.wake(context);
     }
 
@@ -80,7 +80,7 @@ impl StateMachine for Host {
         let guest = self.guest.as_ref().and_then(Guest::snapshot).cloned();
         let ledger = self.ledger.snapshot(level);
         Box::new(move |out| {
-            // Write the length plus one, so that 0 means no snapshot and 1 means an empty snapshot.
+            // Write the length of the user's snapshot plus one, so that 0 means no snapshot and 1 means an empty snapshot.
             let len = guest.as_ref().map_or(0, |guest| guest.len() as u64 + 1);
             out.write_all(&len.to_le_bytes())?;
             out.write_all(&guest.unwrap_or_default())?;

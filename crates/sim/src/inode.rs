@@ -11,7 +11,7 @@ pub(crate) struct Inode {
     current: Contents,
     /// Changes that are not on the disk yet, in order, each with the replaced data.
     pending: Vec<(Change, Replaced)>,
-    /// The durable content, if it is stored separately. Usually `None`, to save memory: then it is `current` with the pending changes undone.
+    /// The file's durable content. Usually `None` to save memory; the content is then computed by undoing the pending changes on `current`.
     durable: Option<Contents>,
     /// Whether a faulty sync dropped changes that `current` still shows. Later syncs do not make them durable. Invariant: true only if
     /// `durable` is set.
@@ -56,7 +56,7 @@ pub(crate) struct Contents {
 struct Replaced {
     /// The file offset of the overwritten bytes.
     offset: usize,
-    /// The overwritten bytes, without the trailing zeros that take no memory.
+    /// The bytes that the change overwrote. Zeros at the end of the file are left out if they were not stored in memory.
     bytes: Vec<u8>,
     /// How many bytes of the file were stored in memory before the change.
     kept: usize,
@@ -158,7 +158,7 @@ impl Inode {
         }
     }
 
-    /// From now on the durable content is kept apart from the content that reads see.
+    /// Stores the file's durable content as a separate copy, instead of deriving it from the current content.
     fn keep_apart(&mut self) {
         self.durable = Some(self.on_disk().into_owned());
     }

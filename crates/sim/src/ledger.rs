@@ -19,11 +19,11 @@ use crate::rng::{HASH_START, hash_bytes, hash_word};
 pub struct Ledger {
     lists: BTreeMap<u32, Vec<u64>>,
     registry: Registry,
-    /// The timers that have not fired: the time of each, and the value that set it.
+    /// The pending timers. Each is a due time in milliseconds, and the appended list value that created the timer.
     timers: BTreeSet<(u64, u64)>,
     last: EntryId,
     fingerprint: u64,
-    /// The fingerprint after each applied command, for the comparison between nodes.
+    /// The log index and the hash of the state after each applied command, for the comparison between nodes.
     fingerprints: Vec<(Index, u64)>,
     /// A record of each job command and timeout, for the comparison with the model in `check/jobs.rs`.
     observed: Vec<Observed>,
@@ -105,7 +105,7 @@ impl Ledger {
         self.observed.get(from..).unwrap_or(&[])
     }
 
-    /// Sets a timer for some of the appended values. The hash of the value selects them, and the delay.
+    /// Sets a timer for some of the appended values. The hash of `value` decides whether a timer is set, and with which delay.
     fn set_timer(&mut self, now_ms: u64, value: u64) {
         let drawn = hash_word(HASH_START, value);
         if drawn.is_multiple_of(TIMER_EVERY) {
@@ -120,7 +120,7 @@ impl Ledger {
         self.fingerprints.len()
     }
 
-    /// The fingerprints from the `from`-th applied command on.
+    /// The log index and the state hash after each applied command, without the first `from` commands.
     pub fn fingerprints_from(&self, from: usize) -> &[(Index, u64)] {
         self.fingerprints.get(from..).unwrap_or(&[])
     }
@@ -139,14 +139,14 @@ impl StateMachine for Ledger {
             context.timestamp_ms,
             u64::from(command.client),
             command.value,
-            // Simulates behaviour that depends on the feature level: a binary that used its own level instead of the cluster's would diverge.
+            // Hash the feature level too: a node that applied a command at a different level than its peers then gets a different state.
             u64::from(context.level),
         ];
         self.fingerprint = words.into_iter().fold(self.fingerprint, hash_word);
         let list = self.lists.entry(command.client).or_default();
         let position = list.len() as u64;
         list.push(command.value);
-        // The simulated feature levels apply only to the ledger. The declared machines always run at their newest level.
+        // Simulated upgrades do not affect declared machines: their commands are always applied at the highest feature level.
         let newest = Context { level: self.registry.feature_level_max(), ..context.clone() };
         let job = command.command.as_ref().filter(|command| is_job(command)).cloned();
         let reply = command.command.map(|command| self.registry.apply(&newest, command));

@@ -77,7 +77,7 @@ impl Running {
         Ok(Stopped::No)
     }
 
-    /// Simulates the thread that preallocates segments: it prepares the next file after one sync, and the log gets the file after the next sync.
+    /// Simulates the thread that preallocates log segments. One call prepares a segment file, and the following call gives that file to the log.
     fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         if let Some(spare) = self.spare.take() {
             self.log.take_spare(spare);

@@ -58,7 +58,7 @@ pub(crate) fn replay(recipe: &Recipe, all: bool) -> ExitCode {
         Ended::Held(report) => print_report(report),
         Ended::Broken(violation) => {
             println!("broken rule: {}", violation.rule);
-            // Print only the first line. After a liveness failure the other lines repeat the state of each node.
+            // Print only the first line of the violation. In a liveness failure, the other lines repeat the node states printed above.
             println!("by:          {}", violation.what.lines().next().unwrap_or_default());
             println!("smaller:     {}", recipe.command("shrink"));
         }

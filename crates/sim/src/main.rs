@@ -162,7 +162,7 @@ fn parse(words: &[&str]) -> Result<Options, String> {
         }
         rest = after;
     }
-    // `linearizable` takes the numbers of clients and operations from the same options as a run.
+    // The subcommand `linearizable` reuses the options `--clients` and `--operations` for the size of its histories.
     options.shape.operations = options.recipe.operations.unwrap_or(0);
     options.shape.clients = options.recipe.clients.map_or(0, u64::from);
     Ok(options)
@@ -181,8 +181,8 @@ pub(crate) fn plant(_: &str) -> bool {
     false
 }
 
-/// Returns a function that gives the milliseconds since this call. It measures the simulator and decides nothing in a run. This crate
-/// reads no other clock but the date in `today`.
+/// Starts a stopwatch: the returned function gives the elapsed real time in milliseconds. Real time never affects the events of a
+/// run. Only this function and `today` read a real clock in this crate.
 #[expect(clippy::disallowed_methods, reason = "measures the simulator itself, never what is simulated")]
 pub(crate) fn stopwatch() -> impl Fn() -> u64 {
     let start = std::time::Instant::now();

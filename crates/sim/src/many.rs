@@ -15,7 +15,7 @@ use crate::side_by_side::in_order;
 use crate::table::{Table, print_report};
 use crate::{Options, stopwatch, today};
 
-/// Runs the corpus, then fresh seeds, on all cores.
+/// The subcommand `many`: repeats the saved runs that once failed (the corpus), and then runs new seeds, in parallel.
 pub(crate) fn many(options: &Options) -> ExitCode {
     // `attempt` catches a panic, and the failing run is reported below.
     std::panic::set_hook(Box::new(|_| {}));
@@ -69,7 +69,7 @@ pub(crate) fn many(options: &Options) -> ExitCode {
     failed.unwrap_or_else(|| conclude(&table, options, count, watch().max(1), last))
 }
 
-/// Runs a recipe to its end, on any thread.
+/// Executes the simulation that `recipe` describes. May be called on any thread.
 fn run(recipe: &Recipe) -> Ended {
     if let Some(bug) = &recipe.planted {
         // A planted bug applies only to the thread that plants it.
@@ -78,7 +78,7 @@ fn run(recipe: &Recipe) -> Ended {
     attempt(&mut recipe.world(TraceMode::Off))
 }
 
-/// Prints the sums over all runs when no run has failed.
+/// Prints the total statistics after all runs have passed, and returns the exit code.
 fn conclude(table: &Table, options: &Options, count: u64, millis: u64, last: u64) -> ExitCode {
     let sum = &table.sum;
     print_report(sum);
@@ -115,8 +115,8 @@ fn tell_speed(sum: &Report, which: &str, millis: u64) {
     );
 }
 
-/// The processor time of all threads of this process, in milliseconds; `None` on a system without `/proc`. On a machine that does other work
-/// too, this measures the speed of the simulator, and the elapsed time does not.
+/// The processor time of all threads of this process, in milliseconds; `None` on a system without `/proc`. On a busy computer,
+/// processor time measures the simulator's speed better than elapsed time.
 fn processor_millis() -> Option<u64> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
     // The name of the program may contain blanks; it ends with the last parenthesis.

@@ -55,13 +55,13 @@ pub struct Member {
     paused_until_us: u64,
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
-    /// Whether the current disk may have faked a sync or returned the wrong bytes. It is set even if `store` stays `Wiped`.
+    /// Whether the current disk may have faked a sync or returned wrong bytes. Separate from `store`, which cannot record this for a wiped node.
     disk_lied: bool,
     /// Whether the node is shut down permanently.
     retired: bool,
-    /// The highest number of a start that a peer has accepted and that the disk remembers.
+    /// The node's highest start number that is both accepted by a peer and stored on the node's disk.
     start_shown: u64,
-    /// The peers that have accepted the node since it began to run on an older copy of its disk. `None` if it never ran on a copy.
+    /// The peers that have accepted the node's handshake since the node began to run on an older copy of its disk. `None` if it never did.
     accepted_by: Option<BTreeSet<NodeId>>,
     /// An earlier copy of the node's disk, which a fault may restore later.
     copy: Option<DiskCopy>,
@@ -94,8 +94,8 @@ struct DiskCopy {
     disk: SimDisk,
     /// The highest start number that a peer had seen when the copy was made.
     start_shown: u64,
-    /// The start number of the process that ran when the copy was made, if no peer had seen it. A process on this copy starts with the
-    /// same number and value, so the peers cannot tell the two apart (docs/backups.md).
+    /// The node's start number when its disk was copied, if no peer had seen that number yet. A process started on the copy
+    /// reuses the same start id, so peers cannot distinguish it from the original process (docs/backups.md).
     start_unseen: Option<u64>,
 }
 
@@ -177,12 +177,12 @@ impl Member {
         scene.mark(self.node, || "loses all that it ever stored".into());
     }
 
-    /// The node's current start and its incarnation; `None` if the node is down.
+    /// The id of the node's running process, and the incarnation of its data folder; `None` if the node is down.
     pub fn shown(&self) -> Option<(Life, u128)> {
         self.running.as_ref().map(|running| (running.life(), running.incarnation()))
     }
 
-    /// Whether all peers in `nodes` have accepted this node since its disk was last replaced by an older copy. True if it never was.
+    /// Whether all peers in `nodes` have accepted this node's handshake since an older copy replaced its disk. True if the disk was never replaced.
     pub fn is_known_to(&self, nodes: &[NodeId]) -> bool {
         let accepted = |accepted_by: &BTreeSet<NodeId>| {
             nodes.iter().all(|node| *node == self.node || accepted_by.contains(node))
@@ -200,7 +200,7 @@ impl Member {
         self.copy = Some(DiskCopy { disk: copy, start_shown: self.start_shown, start_unseen });
     }
 
-    /// Stops the node, replaces its disk by the earlier copy, and schedules a restart.
+    /// Stops the node, replaces its disk by the copy that `copy_disk` saved, and schedules a restart.
     pub fn put_back(&mut self, scene: &mut Scene) {
         let Some(copy) = self.copy.take().filter(|_| !self.retired) else { return };
         self.crash(scene, true);
@@ -231,7 +231,7 @@ impl Member {
         if let Some(accepted_by) = &mut self.accepted_by {
             accepted_by.insert(other.node);
         }
-        // A full or failing disk may not record the start number that the peer has seen.
+        // Record the start numbers from the handshake. Skip a node with a full or failing disk, which may have failed to store its number.
         for (disk, shown, start) in [
             (&self.disk, &mut self.start_shown, running.start_number()),
             (&other.disk, &mut other.start_shown, called.start_number()),
@@ -248,7 +248,7 @@ impl Member {
         self.running.as_ref().is_some_and(|running| running.knows(peer))
     }
 
-    /// The clock runs at another rate from `since_us` on, and stands still until then.
+    /// Stops the node's tick clock until `since_us`. After that, the clock runs at `per_mille` thousandths of true time.
     pub fn set_clock(&mut self, scene: &mut Scene, since_us: u64, per_mille: u64) {
         self.clock.set(scene.now_us, since_us, per_mille);
         if let Some(running) = &mut self.running {
@@ -365,7 +365,7 @@ impl Member {
         let node = self.node;
         let life = Life { node, number: self.starts };
         let troubled = self.disk.is_troubled();
-        // The value is random, as in production. It distinguishes two starts that have the same number.
+        // Give each start of the node a pseudo-random value. As in production, it distinguishes two starts with the same start number.
         let value = hash_word(hash_word(HASH_START, node.get()), self.starts);
         let incarnation = u128::from(node.get()) << 64 | u128::from(value);
         match Running::start(life, self.disk.clone(), incarnation, self.clock, scene) {
@@ -407,8 +407,8 @@ impl Member {
         Ok(())
     }
 
-    /// The process dies. With `power`, unsynced data is kept, lost or torn as the disk decides; else the operating
-    /// system still holds it.
+    /// Kills the node's process. If `power` is true, the node also loses power, so unsynced data may be lost or torn. Otherwise
+    /// all written data stays.
     pub fn crash(&mut self, scene: &mut Scene, power: bool) {
         if self.running.take().is_none() {
             return;
@@ -431,7 +431,7 @@ impl Member {
         self.stalled_until_us = until_us;
     }
 
-    /// Makes the wall clock jump, as if it had shown `offset_ms` at the start of the run.
+    /// Sets the node's wall clock: from now on it shows `offset_ms` plus the time since the start of the run.
     pub fn set_wall(&mut self, offset_ms: u64) {
         self.wall_offset_ms = offset_ms;
     }
@@ -588,14 +588,14 @@ impl Member {
         let Some(running) = &self.running else { return };
         let is_behind = running.raft().status().behind;
         if self.store == Store::Sound && is_behind {
-            // The node had caught up, but then another peer reported a newer start of it. The node does not vote until it has caught
-            // up again, so no other node may lose data meanwhile.
+            // The node had recovered, but a late warning from a peer makes it assume data loss again, so it stops voting. Mark it
+            // as `Repairing`, so that no fault damages another node meanwhile.
             self.store = Store::Repairing;
         }
         if self.store == Store::Repairing
             && !is_behind
             && !running.is_damaged()
-            // A snapshot that completes the repair may not be durable yet.
+            // Also require that the repair is durable: a received snapshot may still wait for its sync.
             && !scene.checks.is_damaged(self.node)
             && !scene.checks.is_older_copy(self.node)
             && self.older.is_none()
@@ -620,10 +620,10 @@ impl Member {
         let voters = if scene.voters.contains(&self.node) { scene.voters.as_slice() } else { &[] };
         let found = store::open(&fork, voters, limits.window_bytes_max, limits.segment_bytes);
         let (base, last) = (running.log.base(), running.log.last());
-        // Ask the log, because the core may count fewer damaged entries: on a full disk, repaired entries still wait to be written.
+        // Take the number of damaged entries from the log. The Raft core counts an entry as repaired even if a full disk delays its write.
         let damaged = running.log.damaged().len();
         let what = match found {
-            // Only whole segments are deleted, so after a snapshot install the log may begin earlier on the disk.
+            // The reopened log may begin before `base`, because only whole segments are deleted. It must not begin after `base`.
             Ok((_, stored, _)) if stored.base.index > base.index || stored.last != last => {
                 format!("entries {} to {}, not {base} to {last}", stored.base, stored.last)
             }

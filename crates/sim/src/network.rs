@@ -169,7 +169,8 @@ pub struct Network {
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// When the connection of a link was last reset: messages under way then never arrive.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
-    /// For each link: the start number of the sender's process that was heard last, and the send time of the first message received from it.
+    /// Detects messages from before a sender's restart. For each link: the start number of the sending process, and the send time
+    /// of the first message that arrived from that process.
     heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     /// The kind of message that does not pass.
     filter: Option<MessageKind>,
@@ -301,8 +302,8 @@ impl Network {
         self.reset_at.insert((from, to), now_us);
     }
 
-    /// Whether a message that was sent at `sent_us` was still under way when its connection broke, or when the sender connected again
-    /// after a restart: a new connection replaces the old one. Called when the message arrives.
+    /// Whether an arriving message must be dropped because its connection closed after `sent_us`. A connection closes when it is
+    /// reset, or when the restarted sender opens a new connection.
     pub fn lost_in_reset(&mut self, sent_us: u64, from: Life, to: NodeId) -> bool {
         let link = (from.node, to);
         let (life, first_us) = self.heard.entry(link).or_insert((from.number, sent_us));

@@ -256,7 +256,7 @@ fn scripts() -> Vec<(String, String)> {
     scripts
 }
 
-/// For how long seeds are searched for each bug, in minutes.
+/// The default time limit of the search for a seed that detects one planted bug, in minutes.
 const MINUTES_EACH: u64 = 10;
 /// The maximum number of failing scripts that the report lists for one bug.
 const SHOWN_MAX: usize = 2;

@@ -11,13 +11,13 @@ use crate::rng::Rng;
 /// The settings of a run, all drawn from its seed.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// Whether the only fault is that followers are down for a while. Then the leader must stay, and writes must continue (`check::calm`).
+    /// Whether this is a calm run, in which the only faults are follower outages. They must not change the leader or stop writes (`check::calm`).
     pub calm: bool,
-    /// How many voters, 1 to 5.
+    /// The number of initial voters, from 1 to 5.
     pub nodes: u64,
     /// How many clients, 1 to 8.
     pub clients: u32,
-    /// How long faults last, in microseconds of virtual time: a minute at least. After that all is healed.
+    /// The length of the fault phase, in microseconds of virtual time. After it, the cluster is healed.
     pub faulty_us: u64,
     /// How long the healed cluster has to converge, in microseconds of virtual time.
     pub healing_us_max: u64,
@@ -29,11 +29,11 @@ pub struct Profile {
     pub priorities: Vec<u8>,
     /// The classes of fault.
     pub faults: Faults,
-    /// Decides when each node gets a newer binary; 0: all have it from the start.
+    /// The seed that decides at which restart each node is upgraded to a newer binary. With 0, all nodes run the newer binary from the start.
     pub upgrade: u64,
 }
 
-/// Limits of the parts under test; small ones reach branches that large ones never do.
+/// The size and time limits of the code under test. Small limits exercise code paths that large limits never reach.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Election timeout in ticks of 10 ms.
@@ -46,29 +46,29 @@ pub struct Limits {
     pub turn_inputs_max: usize,
     /// How many writes the log worker joins in one sync.
     pub sync_writes_max: usize,
-    /// Bytes in one append message.
+    /// The size limit for the entries in one append message, in bytes.
     pub append_bytes_max: usize,
-    /// Unanswered append messages to one peer.
+    /// The maximum number of unacknowledged append messages to one peer.
     pub inflight_appends_max: usize,
-    /// Unanswered bytes of entries to one peer.
+    /// The maximum bytes of entries that are sent to one peer and not acknowledged yet.
     pub inflight_bytes_max: usize,
-    /// Bytes of entries that may wait for their commit.
+    /// The maximum bytes of uncommitted entries on a leader.
     pub uncommitted_bytes_max: usize,
-    /// Bytes of commands that may wait for their answers at one node.
+    /// The maximum bytes of proposed commands that wait for their replies on one node.
     pub pending_bytes_max: usize,
     /// The maximum bytes of recent log entries that a node keeps in memory.
     pub window_bytes_max: usize,
     /// Bytes of a log segment.
     pub segment_bytes: u64,
-    /// Bytes in one batch for the applier.
+    /// The size limit for one batch of entries given to the applier, in bytes.
     pub apply_batch_bytes_max: usize,
     /// How many reads may wait for their heartbeat round.
     pub reads_len_max: usize,
-    /// A snapshot is due after this many bytes of entries.
+    /// The minimum growth of the log before the next snapshot is due, in bytes.
     pub snapshot_log_bytes_min: u64,
     /// A snapshot is also due after this many entries, if their size is at least a quarter of the last snapshot's size.
     pub snapshot_entries_min: u64,
-    /// Bytes in one piece of a snapshot.
+    /// The size of the pieces in which a snapshot is transferred, in bytes.
     pub piece_bytes: usize,
     /// The mean pause of a client between two operations, or two bursts of them, in microseconds.
     pub client_pause_us: u64,
@@ -82,7 +82,7 @@ pub struct Limits {
     pub leases: Leases,
 }
 
-/// The settings for leader leases and for the drift of their monotonic clocks. Ticks come from separate clocks.
+/// The settings for leader leases. Each node measures leases with a monotonic clock, which is separate from the clock that drives its ticks.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Leases {
     /// The bound on clock drift, in percent; 0: no leases. The monotonic clocks of no two nodes differ by more.
@@ -91,12 +91,12 @@ pub struct Leases {
     pub without: u64,
 }
 
-/// The classes of fault, each off (0) or on with a strength.
+/// The fault settings of a run: the rate or size of each kind of fault. A rate of 0 disables the fault.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     /// The mean time between two scheduled faults, in microseconds.
     pub pause_us: u64,
-    /// The weight of each scheduled class, in the order of [`CLASSES`].
+    /// The relative frequency of each class of fault, in the order of [`CLASSES`].
     pub weights: Vec<u64>,
     /// Messages lost, of 1,000.
     pub loss_per_mille: u64,
@@ -214,9 +214,9 @@ impl Profile {
         DRAWN.into_iter().filter_map(|(name, is_drawn)| is_drawn(self).then_some(name)).collect()
     }
 
-    /// The standard profile, used to measure the simulator's speed: five nodes, ten clients that are answered about 200 times in a second while
-    /// faults strike, which is for 20 seconds; ordinary limits, but a snapshot after 100 entries; turns that come up to 2 ms late, as on machines
-    /// with other work; a scheduled fault in a second, of any class; and a network that loses, repeats and delays a little.
+    /// The standard settings for measuring the simulator's speed. Five nodes answer about 200 operations a second from ten
+    /// clients. The fault phase lasts 20 seconds, with about one fault a second. The network loses, duplicates and delays a few
+    /// messages. The limits are the defaults, except that a snapshot is due after 100 entries and a turn may be up to 2 ms late.
     pub fn standard(seed: u64) -> Profile {
         let drawn = Profile::draw(seed);
         let limits = Limits {
@@ -423,7 +423,8 @@ impl Faults {
         self
     }
 
-    /// Enables membership changes in most runs. No disk is damaged after a membership change, so the remaining runs get more disk faults.
+    /// Enables membership changes in most runs, and extra disk damage in the other runs. The extra damage makes up for the runs
+    /// with membership changes, in which the simulator damages no disk after the first change.
     fn with_members_or_damage(mut self, rng: &mut Rng) -> Faults {
         let mut changes = false;
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
@@ -460,7 +461,7 @@ const CALM_PER_MILLE: u64 = 100;
 /// The mean duration of a sync in a calm run, in microseconds: long enough that entries wait for their commit most of the time.
 const CALM_SYNC_US: u64 = 3_000;
 
-/// For a calm run with high load: the mean pause of a client, and the length of the run, in microseconds.
+/// The mean pause of a client in a calm run with high load, in microseconds. `BUSY_US` is the length of such a run.
 const BUSY_PAUSE_US: u64 = 500;
 const BUSY_US: u64 = 12 * SECOND_US;
 
@@ -468,10 +469,10 @@ const BUSY_US: u64 = 12 * SECOND_US;
 const FAULTY_S_MIN: u64 = 60;
 const FAULTY_S_MAX: u64 = 90;
 
-/// The shortest election timeout at which clocks that differ threefold still leave room for two heartbeats.
+/// The shortest election timeout, in ticks. It is long enough for heartbeats to arrive in time, even if the nodes' clock rates differ.
 const ELECTION_TICKS_MIN: u64 = 4;
 
-/// The mean pause of a client for each operation. All clients together send about 50 operations a second, which keeps runs cheap.
+/// The mean pause of a client per operation, in microseconds. All clients together send about 50 operations a second, which keeps runs cheap.
 const CLIENT_PAUSE_US: u64 = 80_000;
 
 /// The length of the fault phase in `Profile::standard`, in microseconds.
@@ -486,7 +487,7 @@ const STANDARD_TURN_DELAY_US: u64 = TURN_DELAY_US_LONG;
 /// The number of entries after which a snapshot is due in `Profile::standard`.
 const STANDARD_SNAPSHOT_ENTRIES: u64 = 100;
 
-/// The maximum delay of a node's turn, in microseconds: on an idle machine, and (long) on a busy machine.
+/// The maximum delay before a node processes its inputs, in microseconds. `TURN_DELAY_US_LONG` is the value for a busy computer.
 const TURN_DELAY_US: u64 = 40;
 const TURN_DELAY_US_LONG: u64 = 2_000;
 
@@ -499,10 +500,10 @@ const TIMEOUT_US_SHORT: u64 = 20_000;
 /// The sizes of a segment: from the smallest that a log accepts to a size that few runs fill.
 const SEGMENTS_BYTES: [u64; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 256 << 10];
 
-/// After how many bytes of entries snapshots are due: from one after each entry to none at all.
+/// The snapshot thresholds from which a run chooses, in bytes of log entries. They range from a snapshot after each entry to no snapshots.
 const SNAPSHOTS_BYTES: [u64; 6] = [1, 1, 1 << 10, 4 << 10, 16 << 10, 1 << 40];
 
-/// The bounds on clock drift with leases.
+/// The bounds on clock drift from which a run with leases chooses, in percent.
 const DRIFTS_PERCENT: [u64; 6] = [1, 10, 10, 25, 50, 100];
 
 /// The smallest size of a snapshot piece, in bytes. With it even a small snapshot has many pieces.
@@ -527,7 +528,7 @@ const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 fn draw_weight(class: Class, rng: &mut Rng, ambush: u64) -> u64 {
     match class {
         Class::Ambush => ambush,
-        // The weights of these classes are drawn later, from separate random generators.
+        // The weights of `Hostile`, `Absence` and `ForeignLog` are drawn later, from separate random generators.
         Class::Hostile | Class::Absence | Class::ForeignLog => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }
@@ -559,7 +560,7 @@ fn draw_tables(rng: &mut Rng) -> SessionLimits {
     }
 }
 
-/// The upper bound for a small table of keys. Clients fill such a table while a duplicate request may still be in flight.
+/// The upper bound on the number of stored request keys in runs with a small key table. Keys may then be evicted while a retry is in flight.
 const KEYS_FEW_MAX: usize = 100;
 /// The upper bound for a small table of sessions. A run has up to eight clients.
 const SESSIONS_FEW_MAX: usize = 12;

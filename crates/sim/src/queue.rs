@@ -1,5 +1,5 @@
-//! Future events in the order of their times. Nearly all that a run schedules happens within milliseconds, so the
-//! near future is a ring of short slots, each with the few events that fall into it, and only later events are in a heap.
+//! The priority queue of scheduled events, ordered by time. Most events are due within milliseconds, and are kept in a ring
+//! buffer of short time slots (a timing wheel). Later events are kept in a heap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -31,7 +31,7 @@ impl Scheduled {
 /// The scheduled events. Invariant: the ring holds the events of `SLOTS` time slots starting at `first`, and the heap holds all later events.
 #[derive(Debug)]
 pub(crate) struct Queue {
-    /// The slot with which the ring begins.
+    /// The number of the earliest time slot that the ring buffer covers.
     first: u64,
     ring: Vec<Vec<Scheduled>>,
     /// A bitmap of the ring's non-empty slots.
@@ -124,7 +124,7 @@ fn place_in_ring(slot: u64) -> usize {
 const SLOTS: u64 = 256;
 /// The number of 64-bit words in the bitmap of non-empty slots.
 const WORDS: usize = 4;
-/// How long a slot is, in microseconds: an event or two fall into it.
+/// The length of one time slot of the event queue, in microseconds. A slot typically holds one or two events.
 const SLOT_US: u64 = 16;
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// A client begins to append.
+    /// Records the start of a client's append in the history.
     pub fn on_append(&mut self, client: ClientId, append: &Append) {
         self.history.call(process(client), list(append.client), Call::Append(append.value));
         // Job commands are not recorded, because `check/jobs.rs` checks them.
@@ -86,7 +86,8 @@ fn process(client: ClientId) -> u64 {
     u64::from(client.0) * 2
 }
 
-/// The process id in the history for a client's commands to declared machines. They run at the same time as its appends, so they need their own id.
+/// The process id under which the history records a client's commands to declared machines. Such a command is sent together with
+/// an append, and a process may have only one open operation, so the client needs this second id.
 fn machine_process(client: ClientId) -> u64 {
     u64::from(client.0) * 2 + 1
 }
@@ -107,7 +108,7 @@ fn event(wish: &Wish) -> Option<Event> {
     }
 }
 
-/// The answer of a declared machine. An answer that the model does not know counts as a refusal, which must not happen.
+/// Converts the reply of a declared machine into an answer for the history. An unexpected reply becomes `Answer::Refused`.
 fn moved(reply: &Reply) -> Answer {
     let standing = |state: &str, revision| phase(state).map(|phase| Standing { phase, revision });
     if let Reply::Created(created) = reply {

@@ -64,7 +64,7 @@ pub enum ResponseKind {
     Proposed(effect::Outcome),
     /// The result of a read.
     Read {
-        /// The index of the last entry that was applied to the state.
+        /// The index of the last entry that the state machine had applied when it served the read.
         saw: Index,
         /// The length of the list.
         list_len: usize,

@@ -43,7 +43,7 @@ impl Rng {
     /// If `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "no number is below zero");
-        // The high half of the product is uniform but for a bias of bound / 2^64, which no run is long enough to see.
+        // Scale a random 64-bit number to `0..bound`: multiply it by `bound` and keep the high 64 bits. The bias of `bound` / 2^64 is negligible.
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).expect("the high half of a 128-bit product has 64 bits")
     }
@@ -64,7 +64,8 @@ impl Rng {
 
     /// A random number with roughly an exponential distribution and the given mean, computed with integers only. Never above 16 times the mean.
     pub fn exponential(&mut self, mean: u64) -> u64 {
-        // Each further leading zero bit is half as likely. The result is one half-life for each such bit, plus a uniform remainder.
+        // The number of leading zeros in a random word has a geometric distribution, the discrete form of the exponential
+        // distribution. Scale it by the half-life (`mean` * ln 2), and add a uniform random part to fill the gaps.
         let half_lives = u64::from(self.next_u64().leading_zeros()).min(20);
         let half_life = mean.saturating_mul(7) / 10;
         half_lives * half_life + self.below(half_life + 1)
@@ -106,8 +107,8 @@ pub fn hash_bytes(hash: u64, bytes: &[u8]) -> u64 {
     hash_word(running, u64::from_le_bytes(word))
 }
 
-/// A faster hash than [`hash_bytes`], for the contents of entries: the simulator hashes each entry twice on each node. Each word is only
-/// multiplied, and the result is mixed once at the end. Two contents that differ in a single word have different hashes.
+/// Hashes the content of an entry. Faster than [`hash_bytes`], because it needs only one multiplication for each 8-byte word.
+/// Speed matters: each entry is hashed twice on each node. Contents that differ in a single word always have different hashes.
 pub(crate) fn hash_content(start: u64, bytes: &[u8]) -> u64 {
     let step = |hash: u64, word: u64| (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let (words, rest) = bytes.as_chunks::<8>();

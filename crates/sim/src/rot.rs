@@ -53,7 +53,7 @@ pub fn file_of(disk: &SimDisk, id: EntryId) -> Option<String> {
     find(disk, id).map(|(name, ..)| name)
 }
 
-/// The newest record of an entry: its file, that file's bytes, where it begins there, and how long it is.
+/// Finds the newest record of the entry `id` on the disk. Returns the file's name and contents, and the record's offset and length.
 fn find(disk: &SimDisk, id: EntryId) -> Option<(String, Vec<u8>, usize, usize)> {
     let number_at = |bytes: &[u8], at: usize| {
         bytes.get(at..).and_then(|bytes| bytes.first_chunk()).map(|bytes| u64::from_le_bytes(*bytes))

@@ -56,7 +56,7 @@ pub(crate) struct Running {
     /// Writes that are being written or synced.
     pub(crate) writing: Vec<Write>,
     pub(crate) log_is_busy: bool,
-    /// The prepared file of the next segment, on its way to the log; `Some(None)` if the disk had no space for it.
+    /// The preallocated file for the next log segment, until the log takes it. `Some(None)` if the disk had no space for the file.
     pub(crate) spare: Option<Option<Spare<SimFile>>>,
     /// Whether new writes are dropped: a write failed on a full disk, and the core has not reacted to that yet.
     pub(crate) refuses: bool,
@@ -64,23 +64,23 @@ pub(crate) struct Running {
     pub(crate) refused: Option<WriteNumber>,
     to_apply: VecDeque<ToApply>,
     applier_is_busy: bool,
-    /// How many of the state's fingerprints have been compared with the other nodes'.
+    /// How many of the hashes that the state machine records after each command have been compared with those of other nodes.
     pub(crate) fingerprints_seen: usize,
     /// How many of the state machine's job records have been compared with the model in `check/jobs.rs`.
     pub(crate) observed_seen: usize,
-    /// How many answers of the user's machine have been compared with the other nodes'.
+    /// How many results of the user's state machine have been compared with those on other nodes.
     told_seen: usize,
     pub(crate) snapshots: SnapshotWork,
     requests: BTreeMap<Ticket, Request>,
-    /// The operators that wait, and whether each has asked for a transfer of the leadership.
+    /// The pending operator requests, by ticket. The value is true for a leadership transfer, and false for a membership change.
     cluster_tickets: BTreeMap<Ticket, bool>,
     ticket_last: u64,
-    /// How many reads have been counted: by the lease, and by rounds.
+    /// The numbers of reads already seen by the statistics: reads confirmed by the lease, and reads confirmed by a heartbeat round.
     reads_counted: (u64, u64),
     /// How many reads confirmed by heartbeat rounds have been checked.
     reads_checked: u64,
     status_line: String,
-    /// A peer knows a newer process of this node.
+    /// Whether this process must stop, because a peer has seen a newer process with the same node id.
     is_superseded: bool,
     /// Tracks whether peers have warned the node that it runs on an older copy of its disk.
     greeted: Greeted,
@@ -95,11 +95,11 @@ pub(crate) struct SnapshotWork {
     pub(crate) taken: Option<(SnapshotMeta, Snapshot)>,
     /// A snapshot that is written and not durable yet.
     pub(crate) written: Option<SnapshotWriter<SimDisk>>,
-    /// The received pieces that are not stored yet, in order. `None` is a request to remove the stored pieces.
+    /// The received snapshot pieces that wait to be stored, in order. `None` is a request to discard the pieces stored so far.
     pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
     /// Whether the event that stores the next piece is scheduled.
     pub(crate) storing: bool,
-    /// The snapshot to which the stored pieces belong.
+    /// The snapshot that the node is receiving from a peer, piece by piece.
     pub(crate) incoming: Option<Incoming<SimDisk>>,
 }
 
@@ -112,7 +112,7 @@ pub(crate) enum Stopped {
     Disk,
     /// The simulator stops the node: it runs on an older copy of its disk, no peer has warned it, and it is about to give an unsafe vote.
     Unaware,
-    /// Peers know a newer process of this node: it stops by itself.
+    /// The process stops itself, because a peer has seen a newer process with the same node id.
     Superseded,
     /// The node loses power now.
     Power,
@@ -249,7 +249,7 @@ impl Running {
         self.timer.on_clock(scene, clock);
     }
 
-    /// Puts the ticks that have passed into the inbox. Ticks that pile up become one, as in a node that was paused.
+    /// Puts the elapsed ticks into the node's inbox. Consecutive ticks are merged into one input that carries their number.
     fn take_ticks(&mut self, scene: &Scene) {
         let elapsed = self.timer.take_ticks(scene.now_us);
         match self.inbox.back_mut() {
@@ -451,7 +451,7 @@ impl Running {
                 scene.count(describe_answer(is_transfer, &result));
             }
             Effect::StartAbove { known } => {
-                // If the new start number cannot be written, the peer refuses the node again.
+                // Reconnect with a start number above the number that the peer knows. If storing it fails, the peer will refuse the node again.
                 if self.identity.start_above(known, scene.delays.next_u64()).is_ok() {
                     self.connect(scene);
                 }
@@ -466,7 +466,7 @@ impl Running {
         Ok(())
     }
 
-    /// Handles a report that the node's state differs from that of peers. This breaks a rule, unless the hostile member forged its state hash.
+    /// Handles a node's report that its state hash differs from those of the peers `from`. That is a violation, unless an attacker forged the hash.
     fn note_difference(
         &self,
         scene: &mut Scene,
@@ -474,7 +474,7 @@ impl Running {
         from: &[NodeId],
         outvoted: bool,
     ) -> Result<(), Violation> {
-        // If the cluster has a single voter, the state hash of that voter is trusted, so it may outvote this node.
+        // A forged state hash must not convince the node that its own state is wrong (`outvoted`), unless the cluster has only one voter.
         let is_bearable = !outvoted || self.replica.raft().membership().voters.len() == 1;
         if is_bearable && from.iter().all(|peer| scene.hostile == Some(*peer)) {
             scene.count("hostile: forged state marks");
@@ -487,7 +487,8 @@ impl Running {
     fn note_fact(&self, scene: &mut Scene, fact: &Fact) -> Result<(), Violation> {
         let node = self.life.node;
         if let Fact::Ignored { from, reason } = fact
-            // The hostile member may refuse messages too: it receives the responses to requests that the attacker forged in its name.
+            // A refused message is a violation, unless an attacker impersonates its sender or its receiver. An impersonated
+            // receiver gets responses to requests that it never sent.
             && scene.hostile.is_none_or(|hostile| hostile != *from && hostile != node)
         {
             let what = format!("{node} refuses a message of {from}: {reason}");
@@ -539,7 +540,7 @@ impl Running {
         }
     }
 
-    /// The applier takes its next piece of work.
+    /// Executes the applier's next task: applies a batch, serves a read, or takes or restores a snapshot.
     pub(crate) fn apply_next(&mut self, scene: &mut Scene) -> Result<Stopped, Violation> {
         self.applier_is_busy = false;
         let mut stopped = Stopped::No;
@@ -670,5 +671,5 @@ impl Running {
     }
 }
 
-/// The number of a heartbeat round that no leader has begun. A hostile member sends answers to it (`faults/hostile.rs`).
+/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it (`faults/hostile.rs`).
 pub(crate) const MADE_UP_ROUND: u64 = 1 << 61;

@@ -170,7 +170,7 @@ impl Scene {
         *self.counters.entry(what).or_default() += 1;
     }
 
-    /// Adds a line to the trace, and draws it beside the node.
+    /// Adds a line about `node` to the trace and to the sequence diagram.
     pub fn mark(&mut self, node: NodeId, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
             let (text, now_us) = (text(), self.now_us);
@@ -179,7 +179,7 @@ impl Scene {
         }
     }
 
-    /// Adds a line about a client to the trace, and draws it.
+    /// Adds a line about `client` to the trace and to the sequence diagram.
     pub fn tell(&mut self, client: ClientId, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
             let (text, now_us) = (text(), self.now_us);

@@ -29,7 +29,7 @@ pub(crate) struct Scouts {
 }
 
 impl Scouts {
-    /// Starts the probing for a new fault, and stops tracking earlier requests.
+    /// Forgets the test reads and writes that earlier faults have sent. Called when a new fault begins.
     pub(crate) fn begin(&mut self) {
         self.floors.clear();
         self.before = self.asked;

@@ -20,7 +20,7 @@ pub struct Failure {
     pub faults: Vec<u64>,
     /// The names of the settings (`knobs.rs`) that differ from their defaults.
     pub knobs: Vec<&'static str>,
-    /// When the rule was broken, in microseconds of virtual time.
+    /// The time at which the run failed, in microseconds of virtual time.
     pub at_us: u64,
     /// The planned end of the fault phase, in microseconds of virtual time.
     pub until_us: u64,
@@ -47,7 +47,7 @@ pub fn shrink(
     fails: impl FnMut(&Recipe) -> Option<Failure>,
 ) -> Shrunk {
     let mut shrinking = Shrinking { best: Shrunk { recipe, failure, runs: 0 }, runs_max, fails };
-    // After the last removal, parts may have become removable that were needed before.
+    // Repeat all shrinking steps, because one reduction of the run may make further reductions possible.
     for _ in 0..ROUNDS_MAX {
         let before = shrinking.best.recipe.clone();
         shrinking.cut();
@@ -71,7 +71,7 @@ struct Shrinking<F> {
 }
 
 impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
-    /// Tries a change of the smallest run so far, and keeps it if the run still fails.
+    /// Applies `change` to the smallest failing run so far. If the changed run still fails, keeps it and returns true.
     fn try_with(&mut self, change: impl FnOnce(&mut Recipe)) -> bool {
         let mut recipe = self.best.recipe.clone();
         change(&mut recipe);

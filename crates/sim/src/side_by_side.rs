@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
-/// Computes `run(0)`, `run(1)` and so on on `threads` threads, and gives each result to `take`, in that order. Ends after `count` runs, when
-/// `is_over` says so before another run begins, or when `take` breaks; then returns what it broke with. Runs that have begun are completed.
+/// Computes `run(0)` to `run(count - 1)` in parallel, and passes the results to `take` in that order. No new run starts once `is_over` returns true.
+/// If `take` returns `Break`, this function stops early and returns the break value. Started runs always finish.
 pub(crate) fn in_order<T: Send, B>(
     threads: usize,
     count: u64,
@@ -23,7 +23,7 @@ pub(crate) fn in_order<T: Send, B>(
             let sender = sender.clone();
             scope.spawn(|| {
                 let sender = sender;
-                // A thread that has taken a number always runs it. Otherwise a number could be missing, and no later result would be taken.
+                // Check `is_over` before taking a run number. Results are consumed in order, so a skipped number would block all later results.
                 while !is_over() {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     // The channel is closed when an earlier run has failed.
@@ -34,7 +34,7 @@ pub(crate) fn in_order<T: Send, B>(
             });
         }
         drop(sender);
-        // Results of later runs wait here until all earlier runs have finished. They are few, because a run takes seconds at most.
+        // Buffer each result until all earlier runs have finished. The buffer stays small, because a run takes seconds at most.
         let (mut due, mut early) = (0, BTreeMap::new());
         for (number, result) in results {
             early.insert(number, result);

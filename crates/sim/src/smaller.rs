@@ -55,7 +55,7 @@ fn failure(recipe: &Recipe, wanted: &Ended) -> Option<Failure> {
     })
 }
 
-/// The rule, without the numbers that a panic may name: they differ from run to run.
+/// The name of the broken rule, or the first line of the panic message. Digits are removed, so that the same failure matches across runs.
 fn rule(ended: &Ended) -> String {
     ended
         .rule()

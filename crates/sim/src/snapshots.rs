@@ -65,7 +65,7 @@ impl Running {
         assert!(self.snapshots.taken.is_none(), "one snapshot is taken at a time");
         let (meta, write) = self.applier.snapshot(term);
         scene.checks.on_snapshot(self.life.node, &meta)?;
-        // Some runs take a snapshot after every entry, so compare only at some indices. All nodes use the same indices.
+        // Comparing whole states between nodes is expensive, and some runs take a snapshot after every entry. So compare only at fixed indices.
         if meta.last.index.0.is_multiple_of(COMPARED_EVERY) {
             scene.checks.replay.on_state(self.life.node, "took a snapshot", &self.applier)?;
         }

@@ -8,16 +8,16 @@ use quorate_sim::ended::Ended;
 use quorate_sim::hits;
 use quorate_sim::world::Report;
 
-/// The sums over many runs.
+/// The combined statistics and coverage counters of many simulation runs.
 #[derive(Default)]
 pub(crate) struct Table {
-    /// All runs together.
+    /// The statistics of all runs, added up.
     pub(crate) sum: Report,
     runs: BTreeMap<&'static str, u64>,
 }
 
 impl Table {
-    /// Adds a run that held all rules. A run that failed ends the series with the exit code that `failed` returns.
+    /// Adds the statistics of a passed run to the table. For a failed run, calls `failed` and returns `Break` with the resulting exit code.
     pub(crate) fn take(
         &mut self,
         ended: &Ended,
@@ -66,7 +66,7 @@ impl Table {
     }
 }
 
-/// Prints the sums of a run, or of many.
+/// Prints the numbers of events, commits, writes, reads and leaders in `report`.
 pub(crate) fn print_report(report: &Report) {
     println!(
         "{} events, {} entries committed, {} writes acknowledged, {} reads, {} leaders",

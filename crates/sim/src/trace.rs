@@ -31,7 +31,7 @@ impl Trace {
         Trace { mode, fingerprint: HASH_START, lines_len: 0, lines: Vec::new(), diagram: Diagram::default() }
     }
 
-    /// Whether lines are made at all.
+    /// Whether tracing is enabled.
     pub fn is_on(&self) -> bool {
         self.mode != TraceMode::Off
     }

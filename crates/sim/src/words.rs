@@ -65,7 +65,7 @@ pub fn hard_state(state: HardState) -> String {
     format!("{} {vote}", state.term)
 }
 
-/// The ids of entries, the first and the last.
+/// Formats the ids of `entries` as a range, `first..last`.
 pub fn ids(entries: &[Entry]) -> String {
     match entries {
         [] => String::new(),

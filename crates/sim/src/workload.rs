@@ -55,13 +55,13 @@ pub struct Client {
     value_last: u64,
     /// How many values the client has sent to the shared list.
     shared_len: u64,
-    /// The revision of the shared instance in the last reply that the client received for it.
+    /// The last revision that this client has seen of the `lifecycle` instance that all clients share.
     shared_revision: u64,
     /// The random generator for the client's commands to the machine with many versions (`check/versions.rs`).
     versions: Rng,
     /// The random generator for the client's job commands (`check/jobs.rs`).
     jobs: Rng,
-    /// The newest acknowledged version of the machine `versioned` when the open operation began.
+    /// The newest acknowledged version of the declared machine `versioned`, as of the start of the client's current operation.
     version_floor: u64,
     /// Generates the client's commands for the user's state machine, if the run has one.
     wishes: Option<Wishes>,
@@ -69,12 +69,12 @@ pub struct Client {
     operation_final: Option<u64>,
 }
 
-/// A write to the client's own list that ended without a reply. It is sent again under a new request id once it is known that the
-/// cluster has not applied it, and never will: otherwise the value could appear in the list twice.
+/// An append to the client's own list that got no reply and may need a retry under a new request id. The cluster cannot
+/// deduplicate such a retry, so the client first makes sure that the original request was not applied and never will be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Again {
     body: Bytes,
-    /// Whether the client must read its list first, because the write may have been applied.
+    /// Whether the client must read its list before it retries the append, to find out if the original request was applied.
     looks: bool,
 }
 
@@ -82,7 +82,7 @@ struct Again {
 enum Doing {
     Resting,
     Proposing(CommandEnvelope),
-    /// The client waits for a read. `list_len` is the minimum valid result: the number of acknowledged appends that the client knows of.
+    /// The client waits for a read of a list's length. The result must be at least `list_len`, the number of appends known to be acknowledged.
     Reading {
         floor: Index,
         list: u32,
@@ -182,8 +182,8 @@ impl Client {
         self.attempt(scene);
     }
 
-    /// Decides at random whether the client abandons its open append to the shared list, which may then take effect later or never.
-    /// Appends to the client's own list are always retried, because each value follows the previous value.
+    /// Decides at random whether the client abandons its pending append to the shared list. The append may still take effect
+    /// later. Appends to the client's own list are never abandoned, because that list must hold consecutive values.
     fn gives_up(&mut self) -> bool {
         let is_shared = match &self.doing {
             Doing::Resting | Doing::Reading { .. } => false,
@@ -238,7 +238,7 @@ impl Client {
         let request_id = if self.uses_session {
             let sequence = self.sequence;
             self.sequence += 1;
-            // The cluster may drop replies that the client acknowledges. Half of the requests acknowledge nothing.
+            // In half of the requests, acknowledge all earlier replies of the session. The cluster may then drop its stored copies of them.
             let acknowledged = if self.rng.chance(500) { sequence - 1 } else { 0 };
             RequestId::Session { session, sequence, acknowledged }
         } else {
@@ -247,24 +247,25 @@ impl Client {
         CommandEnvelope { request_id: Some(request_id), body, ..CommandEnvelope::default() }
     }
 
-    /// The next append to the client's own list. It may carry a command for the client's own instance or for the shared jobs.
+    /// Builds the next append to the client's own list. The append may also carry a command for the declared machine `lifecycle` or `jobs`.
     fn next_own(&mut self, scene: &Scene) -> Append {
         self.value_last += 1;
         let command = if self.moves_machine {
             Some(self.machine_command())
         } else {
-            // A machine definition does not fit into the smallest limit on pending bytes.
+            // Send job commands only if `pending_bytes_max` is large enough for the command that defines the machine `jobs`.
             let has_room = scene.profile.limits.pending_bytes_max > DEFINITION_BYTES;
             has_room.then(|| jobs::next_command(&mut self.jobs, scene.checks.jobs.newest()))
         };
         Append { client: self.id.0, value: self.value_last, command }
     }
 
-    /// The next append to the shared list, usually with a random event for the shared instance. Many of the events are rejected.
+    /// Builds the next append to the list that all clients share. It usually carries a random, often invalid event for their
+    /// shared `lifecycle` instance.
     fn next_shared(&mut self, scene: &Scene) -> Append {
         self.shared_len += 1;
         let value = u64::from(self.id.0) << 32 | self.shared_len;
-        // A machine definition does not fit into the smallest limit on pending bytes.
+        // Use the machine `versioned` only if `pending_bytes_max` is large enough for the command that defines it.
         if scene.profile.limits.pending_bytes_max > DEFINITION_BYTES && self.versions.chance(300) {
             return Append { client: SHARED, value, command: Some(self.next_versioned(scene)) };
         }
@@ -297,8 +298,8 @@ impl Client {
         Command::Create { machine: versions::VERSIONED.into(), id, context: None }
     }
 
-    /// The command for the client's own instance. The first value creates the instance; later values cycle through start, stop and
-    /// reset. The machine rejects an event that is duplicated or out of order.
+    /// Builds the next command for the client's own instance of the machine `lifecycle`. The first command creates the instance;
+    /// later commands cycle through `start`, `stop` and `reset`. The machine rejects an event that is duplicated or out of order.
     fn machine_command(&self) -> Command {
         let (machine, id) = ("lifecycle".to_string(), self.label());
         if self.value_last == 1 {
@@ -375,7 +376,8 @@ impl Client {
         }
     }
 
-    /// Decides at random whether a client that uses keys loses an answer, as in a crash. It then retries after more than `KEY_DELAY_MS`.
+    /// Decides at random whether a client without a session drops a reply, as if it had crashed. It then retries later than
+    /// `KEY_DELAY_MS`, the time for which a retry with the same request key is always safe.
     fn loses_answer(&mut self, scene: &Scene) -> bool {
         let has_time = scene.now_us + LOST_ANSWER_US + 5 * SECOND_US < scene.profile.faulty_us;
         has_time && !self.uses_session && self.rng.chance(5)
@@ -453,8 +455,8 @@ impl Client {
         }
     }
 
-    /// Handles the answer "not accepted" to one attempt. If all attempts got that answer, the write will never be applied, and the
-    /// client sometimes relies on that and ends the request. Otherwise the client retries.
+    /// Handles the response "not accepted". The client usually retries the same request. If every attempt got this response, the
+    /// write can never be applied; to test that guarantee, the client then sometimes abandons the request id.
     fn on_not_accepted(&mut self, scene: &mut Scene) {
         self.copies.1 += 1;
         let Doing::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.doing else {
@@ -474,8 +476,8 @@ impl Client {
         self.rest(scene);
     }
 
-    /// The cluster has dropped the reply or closed the session. Attempts in flight may still be applied for a while, so a client with
-    /// a key waits before it reads its list.
+    /// Handles the response that the cluster no longer knows the outcome of a write. After a write to its own list, the client
+    /// reads the list to find out. A client without a session waits first, because a delayed attempt may still be applied.
     fn on_forgotten(&mut self, scene: &mut Scene) {
         let Doing::Proposing(envelope) = &self.doing else { unreachable!("only writes are forgotten") };
         let (is_key, own) = (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));
@@ -627,14 +629,14 @@ fn appends(body: &Bytes) -> Append {
     Carried::decode(body).expect("clients send what they encoded").own
 }
 
-/// Whether a command is for the machine with many versions.
+/// Whether `command` defines the declared machine `versioned` or creates an instance of it.
 fn is_versioned(command: &Command) -> bool {
     !jobs::is_job(command)
         && (matches!(command, Command::Define { .. })
             || matches!(command, Command::Create { machine, .. } if machine == versions::VERSIONED))
 }
 
-/// The revision of the shared instance, if the reply contains it.
+/// Extracts from a reply the revision of the `lifecycle` instance that all clients share; `None` if the reply has no revision.
 fn shared_revision(appended: &Appended) -> Option<u64> {
     let reply = appended.reply.as_ref()?;
     if let Reply::Created(created) = reply {
@@ -648,7 +650,7 @@ fn shared_revision(appended: &Appended) -> Option<u64> {
     }
 }
 
-/// Whether the client's own instance reached the expected revision. Only a lost or duplicated write can prevent that.
+/// Whether the reply shows the expected revision of the client's own `lifecycle` instance. A mismatch means a lost or duplicated write.
 fn moved_as_wished(append: &Append, appended: &Appended) -> bool {
     match (&append.command, &appended.reply) {
         (None, None) => true,

@@ -339,7 +339,7 @@ impl World {
         }
     }
 
-    /// Whether a node may start on an older copy of its disk. All disks must be intact, or the node might lose the only copy of an entry.
+    /// Whether a fault may now start a node on an older copy of its disk. That needs all disks intact, so that no entry loses its last copy.
     fn may_lose_entries(&self) -> bool {
         let nodes = &self.scene.nodes;
         let sound =
@@ -356,7 +356,8 @@ impl World {
         let scene = &mut self.scene;
         let (leaders, committed) = (scene.checks.leaders(), scene.checks.committed());
         let pause_us_max = scene.profile.limits.election_timeout_ticks * TICK_US * 3 / 4;
-        // A follower that gets no large messages gets no replies for its clients either. All clients may be waiting there, so allow any pause.
+        // Allow any pause in commits while large messages to a follower are dropped. Replies to forwarded writes cannot reach
+        // that follower, so all clients may be blocked on it.
         let pause_us_max = if scene.network.is_limited() { u64::MAX } else { pause_us_max };
         scene.checks.calm.watch(scene.now_us, (leaders, leads), committed, pause_us_max)
     }
@@ -398,7 +399,7 @@ impl World {
             && self.members.values().any(Member::leads)
     }
 
-    /// The healed nodes that are members and run. A node on an older copy of its disk may have been switched off since the faults ended.
+    /// The healed nodes that are members of the cluster, except those that the simulator has since shut down permanently.
     fn core_members(&self) -> Vec<NodeId> {
         let members = self.scene.checks.members();
         let runs = |node: &NodeId| members.contains(node) && !self.members[node].is_retired();
@@ -547,7 +548,7 @@ fn member(members: &mut BTreeMap<NodeId, Member>, node: NodeId) -> &mut Member {
     members.get_mut(&node).expect("events name members only")
 }
 
-/// Two nodes connect if both run and messages pass in both directions. Otherwise they try again later.
+/// Performs the handshake between two nodes. If `to` is down or unreachable, or the handshake fails, schedules a retry.
 fn shake_hands(scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, from: Life, to: NodeId) {
     let hear = scene.network.carries(from.node, to) && scene.network.carries(to, from.node);
     let hear = hear && scene.doubles.reaches(from, to, scene.now_us);
@@ -572,7 +573,7 @@ fn shake_hands(scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, from: 
 /// After how long a connection is tried again.
 const HANDSHAKE_PAUSE_US: u64 = 50_000;
 
-/// How long a node on an older copy of its disk is paused after its links are restored. The time is long enough for all handshakes.
+/// The length of the node's pause in `Event::WakeOlderCopy`, in microseconds. It is long enough for all handshakes to be retried.
 const AWAKE_US: u64 = 2 * HANDSHAKE_PAUSE_US;
 
 fn client(clients: &mut [Client], id: ClientId) -> &mut Client {

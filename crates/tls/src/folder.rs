@@ -143,7 +143,7 @@ impl Default for ClientTls {
 )]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // P-384 is left out: a server chooses it whenever the client offers it, and it costs milliseconds and another round trip.
+    // Key exchange with P-384 is not offered. Servers would prefer it, and it costs milliseconds and another round trip.
     provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     Arc::new(provider)
 }
@@ -224,7 +224,7 @@ impl Loaded {
         })
     }
 
-    /// Whether this node's certificate will still be valid when `time` has passed.
+    /// Whether this node's certificate will still be valid after the duration `time`, counted from now.
     pub(crate) fn is_valid_in(&self, time: Duration) -> bool {
         let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + time);
         self.authority.check_server(&self.own_chain, then).is_ok()
@@ -280,8 +280,8 @@ pub(crate) fn name_in(chain: &[CertificateDer<'_>]) -> Result<Name, String> {
     })
 }
 
-/// For connections to nodes: the authority must have signed the certificate. The caller checks the name in it; the address
-/// of a node may change.
+/// Verifies that the cluster's certificate authority has signed the certificate of a node. The host name is not checked, because
+/// a node may move. The caller checks the node id in the certificate instead.
 impl ServerCertVerifier for Authority {
     fn verify_server_cert(
         &self,
@@ -333,7 +333,7 @@ impl ServerCertVerifier for Authority {
 pub struct TlsFailure {
     /// Why the TLS connection failed, as a message for the user.
     pub reason: String,
-    /// Whether the other side has refused the certificate. Then it has read no request.
+    /// Whether the other side has refused this side's certificate, or required a missing one. If true, the other side has not read any request.
     pub refused: bool,
 }
 

@@ -121,7 +121,7 @@ impl Authority {
     }
 }
 
-/// A key on the curve P-256. With P-384, the default of the library, a handshake costs 15 times as much.
+/// Generates a key pair on the curve P-256. With P-384, the default of `rcgen`, a TLS handshake costs 15 times as much.
 fn new_key() -> Result<KeyPair, TlsError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
 }

@@ -81,7 +81,7 @@ impl Tls {
         loop {
             tokio::time::sleep(RELOAD_EVERY).await;
             let folder = self.folder.display();
-            // A disk that hangs must not delay the other tasks of this thread, which send heartbeats.
+            // Reload on a blocking thread: if the disk hangs, the async tasks that send heartbeats must keep running.
             let tls = self.clone();
             let Ok(result) = tokio::task::spawn_blocking(move || tls.reload()).await else { continue };
             match &result {
@@ -119,7 +119,7 @@ impl Tls {
     /// As [`Tls::accept_node`].
     pub async fn connect_node(&self, stream: TcpStream) -> io::Result<(Stream, Shown)> {
         let loaded = Arc::clone(&self.loaded.borrow());
-        // The address is neither sent nor checked: the certificate names the node.
+        // The server name is a placeholder that is neither sent nor checked. A peer is identified by the node id in its certificate.
         let address = ServerName::try_from("node").map_err(io::Error::other)?;
         let connected = TlsConnector::from(Arc::clone(&loaded.to_nodes)).connect(address, stream).await;
         let (stream, shown) = loaded.look_at(connected.map(TlsStream::from))?;
@@ -136,8 +136,9 @@ impl Tls {
         loaded.look_at(accepted.map(TlsStream::from))
     }
 
-    /// Waits until a new connection with this certificate would be refused, because it has expired or the authority was replaced. Returns the reason.
-    /// The check in the handshake is not enough, because connections between nodes last for months.
+    /// Waits until `shown`, the certificate of an open connection, is no longer valid: it has expired, or the certificate
+    /// authority was replaced. Returns the reason. A check in the handshake alone is not enough, because connections between
+    /// nodes last for months.
     pub async fn until_refused(&self, shown: &Shown) -> String {
         let mut changes = self.loaded.subscribe();
         loop {

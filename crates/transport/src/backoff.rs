@@ -48,8 +48,7 @@ impl ReconnectPauses {
 mod tests {
     use super::ReconnectPauses;
 
-    /// The bound doubles with each failure up to the limit, the pauses differ, and after a success the first bound is
-    /// used again.
+    /// Each pause is random, and its upper bound doubles with each failure, up to the maximum. `reset` restores the initial bound.
     #[test]
     fn waits_grow_to_the_limit_with_full_jitter() {
         let mut backoff = ReconnectPauses::new(10, 1_000, 42);

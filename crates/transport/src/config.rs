@@ -10,9 +10,8 @@ pub struct TransportConfig {
     /// The largest body of a frame in bytes. Sender and receiver refuse a larger frame before they allocate memory
     /// for it. The value should be the same on all nodes: a receiver with a lower limit closes the connection.
     pub frame_body_bytes_max: usize,
-    /// How many frames may wait for one peer. It must exceed the core's number of messages in flight, or a healthy
-    /// peer overflows. If the queue is full, [`crate::Link::try_send`] returns an error, and the caller tells the
-    /// core, which probes the peer.
+    /// The maximum number of frames in the send queue for one peer. It must exceed the number of messages that the Raft core keeps in flight;
+    /// otherwise the queue overflows even for a healthy peer. If the queue is full, [`crate::Link::try_send`] returns an error.
     pub peer_queue_len_max: usize,
     /// How many bytes of frames may wait for one peer, headers included. Must hold at least one frame of the largest
     /// size.
@@ -26,15 +25,15 @@ pub struct TransportConfig {
     /// How many bytes of frames of one connection may wait in the inbox, headers included. Above that the connection
     /// is not read, so that TCP slows the sender down. Must hold at least one frame of the largest size.
     pub inbound_bytes_max: usize,
-    /// How many bytes of frames of all connections may wait in the inbox. It is several times `inbound_bytes_max`, so
-    /// that one peer cannot take the space of the others.
+    /// The maximum total size of the received frames that wait in the inbox, over all connections, in bytes. It should be several times
+    /// `inbound_bytes_max`, so that one peer cannot fill the inbox alone.
     pub inbound_bytes_total_max: usize,
     /// How many incoming connections may be in their handshake at once. Above the limit the oldest is closed.
     pub handshakes_max: usize,
     /// How many incoming connections this node keeps. Above the limit the oldest is closed. Allow at least two for each
     /// member.
     pub connections_max: usize,
-    /// How many incoming connections from non-members this node keeps. Above the limit the oldest is closed.
+    /// The maximum number of incoming connections from nodes that are not cluster members. Above this limit, the oldest of them is closed.
     pub strangers_max: usize,
     /// The time limit for resolving an address, and for connecting to one of the results, in milliseconds.
     pub connect_timeout_ms: u64,
@@ -42,9 +41,8 @@ pub struct TransportConfig {
     pub handshake_timeout_ms: u64,
     /// A connection is closed if its socket accepts no byte for this many milliseconds.
     pub write_timeout_ms: u64,
-    /// How long sent bytes may stay unacknowledged by the peer's operating system, in milliseconds (Linux only).
-    /// Without this limit TCP retries a silently broken connection more and more rarely, and it recovers minutes
-    /// after the network.
+    /// A connection is closed if sent bytes get no TCP acknowledgement for this many milliseconds (Linux only). Without this limit, TCP would
+    /// retransmit at growing intervals during an outage, and the connection could stall for minutes after the network is back.
     pub unacknowledged_timeout_ms: u64,
     /// The upper bound of the first pause before a new attempt to connect, in milliseconds. It doubles with each
     /// failure.

@@ -19,26 +19,26 @@ pub struct Identity {
     pub group: GroupId,
     /// The node's id.
     pub node: NodeId,
-    /// The random incarnation of the node's data folder, as the other side of the connection knows it. A node that
-    /// has lost its disk has forgotten its votes. It comes back with another incarnation and is refused.
+    /// The random id of the node's data folder, as shown to the other side of the connection. A node that has lost its disk comes back with a
+    /// different incarnation. Its peers then refuse it, because it has forgotten its votes.
     pub incarnation: u128,
 }
 
-/// The incarnation and the start that a node sends in each handshake. They identify its data folder.
+/// The values in a handshake by which a peer detects that the sender's data folder was replaced or is an older copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shown {
-    /// The incarnation of the folder.
+    /// The random id of the node's data folder. A new folder has a different incarnation.
     pub incarnation: u128,
-    /// The current start of the node. It reveals a node that runs on an older copy of its folder.
+    /// Identifies the current run of the node. A peer that has seen a later run knows that the node uses an older copy of its data folder.
     pub start: StartId,
 }
 
 /// Which of the two nodes opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Opener {
-    /// This node opened the connection, to an address from the settings, the log or another peer.
+    /// This node opened the connection. It got the peer's address from the settings, from the log or from another peer.
     ThisNode,
-    /// The peer opened the connection, so no known address confirms the node id that it claims.
+    /// The peer opened the connection. Its claimed node id is less certain than if this node had dialled the known address of that id.
     Peer,
 }
 
@@ -48,17 +48,17 @@ pub enum PeerFault {
     /// This node does not know the other one as a member.
     #[error("the node is not a member")]
     UnknownNode,
-    /// The node is known with another incarnation: its disk was replaced, or another process runs on a copy.
+    /// The peer's incarnation (the id of its data folder) differs from the recorded one: its disk was replaced, or two processes use its node id.
     #[error("its incarnation was {known:032x} before")]
     OtherIncarnation {
         /// The incarnation that this node has recorded for the peer.
         known: u128,
     },
-    /// A newer start of the node is known: it runs on an older copy of its data folder, or another process runs on a
-    /// copy.
+    /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data folder, or a second process has started on a
+    /// copy of that folder.
     #[error("start {} of it is known", known.number)]
     OlderStart {
-        /// The newest start that this node knows.
+        /// The id of the peer's most recent start that this node has seen.
         known: StartId,
     },
     /// The check failed, because the file of known peers cannot be read or written.
@@ -106,23 +106,22 @@ impl PeerFault {
 /// The identity of this node and its checks of other nodes.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// The identity of this node. Peers never see its incarnation, only the value from `incarnation_for`.
+    /// The identity of this node. Its `incarnation` field is never sent: each peer gets the value from `incarnation_for` instead.
     pub identity: Identity,
-    /// The incarnation that this node shows to a peer. Each peer sees a different one, so that no peer can pretend to
-    /// be this node.
+    /// Returns the incarnation (the id of the data folder) that this node sends to the given peer. Each peer gets a different value, so a peer cannot
+    /// use its value to impersonate this node to other peers.
     pub incarnation_for: Arc<dyn Fn(NodeId) -> u128 + Send + Sync>,
     /// The limits and timeouts of the connections.
     pub config: TransportConfig,
     /// The certificates of this node. Without them connections are not encrypted.
     pub tls: Option<Tls>,
-    /// Returns the current start of this node. The node takes a higher start number if a peer knows a newer start.
+    /// Returns the `StartId` that this node sends in handshakes. The id can change at run time: the node raises its start number if a peer has seen a
+    /// more recent start.
     pub start: Arc<dyn Fn() -> StartId + Send + Sync>,
-    /// Decides whether this node accepts a peer with the given incarnation and start. Called in each incoming and
-    /// outgoing handshake, after cluster, group and node ids were checked. It runs on a thread that may block, because
-    /// it reads and writes the file of known peers.
+    /// Decides whether this node accepts a peer, given the incarnation and the `StartId` from the peer's handshake. Called in each incoming and
+    /// outgoing handshake, after the cluster, group and node ids were checked. The function may block on file I/O, so it runs on a blocking thread.
     pub check_peer: Arc<dyn Fn(NodeId, Shown, Opener) -> Result<(), PeerFault> + Send + Sync>,
-    /// Whether an accepted node is a member. All other nodes share a small part of the limits for connections and
-    /// bytes.
+    /// Returns whether the given node is a cluster member. Non-members together get only a few connections and a small part of the inbox.
     pub is_member: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
 }
 

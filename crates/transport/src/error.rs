@@ -4,10 +4,10 @@ use std::{fmt, io};
 
 use quorate_core::types::StartId;
 
-/// Why a frame was not queued. The frame is dropped. The caller tells the core, which probes the peer.
+/// Why a frame was dropped instead of being queued. The caller reports the loss to the Raft core, which then checks which entries the peer has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The link is not connected. A frame that waited for the next connection would be outdated when it leaves.
+    /// The link is not connected. Frames are not kept for the next connection, because they would be outdated by then.
     #[error("the link is down")]
     Down,
     /// The queue is full: the peer or the network is slower than the sender.
@@ -39,7 +39,7 @@ pub enum FrameError {
     /// The length exceeds the limit. No memory was allocated for it.
     #[error("the frame's body has {len_bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
-        /// The length that the header names.
+        /// The body length according to the frame's header, in bytes.
         len_bytes: u64,
         /// The largest permitted body, in bytes.
         max_bytes: u64,
@@ -80,7 +80,7 @@ pub enum HandshakeError {
     /// The message is longer than the limit. No memory was allocated for it.
     #[error("the handshake message has {len_bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
-        /// The length that the header names.
+        /// The body length according to the header of the handshake message, in bytes.
         len_bytes: usize,
         /// The largest permitted body of a handshake message, in bytes.
         max_bytes: usize,
@@ -109,11 +109,11 @@ pub enum RefusalCode {
     WrongNode,
     /// The called node does not know the caller as a member.
     UnknownNode,
-    /// The called node knows the caller with another incarnation.
+    /// The caller's incarnation (the id of its data folder) differs from the incarnation that the called node has recorded.
     OtherIncarnation,
     /// The called node cannot check the caller now.
     Unanswered,
-    /// The called node knows a newer start of the caller. The refusal names it.
+    /// The called node has seen a more recent start of the calling node. `Refusal::known_start` holds the id of that start.
     OlderStart,
     /// The certificate of a node was issued for a different node id.
     WrongCertificate,
@@ -145,7 +145,7 @@ pub struct Refusal {
     pub code: RefusalCode,
     /// The reason and what to do, as text.
     pub text: String,
-    /// The newest start of the caller that the called node knows. Set only with the code `OlderStart`.
+    /// The most recent `StartId` that the refusing node has seen from the refused node. Set only with the code `OlderStart`.
     pub known_start: Option<StartId>,
 }
 
@@ -198,7 +198,7 @@ pub enum LinkError {
     /// A frame is not valid.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A frame is valid, but the caller cannot decode its body.
+    /// A frame is intact, but the listener's `decode` function failed on its body.
     #[error("a frame's body does not decode: {0}")]
     Body(String),
     /// A newer connection of the same peer has taken over, or this node closed the connection.

@@ -85,10 +85,10 @@ impl FrameReader {
         FrameReader { buffer: BytesMut::new(), body_bytes_max, read_buffer_bytes, wanted_bytes: 0 }
     }
 
-    /// The buffer to read the next bytes into, with free space. The caller only appends to it.
+    /// Returns the read buffer, with free capacity for the next read from the socket. The caller must only append to it.
     ///
-    /// Allocates one read buffer, or the size of the current frame after its header was checked and its length is
-    /// within the limit.
+    /// If the free capacity is low, reserves `read_buffer_bytes` or the missing bytes of the current frame, whichever is larger. A frame's length is
+    /// used only after it was checked against the limit.
     pub fn space(&mut self) -> &mut BytesMut {
         let missing = self.wanted_bytes.saturating_sub(self.buffer.len());
         let spare = self.buffer.capacity() - self.buffer.len();

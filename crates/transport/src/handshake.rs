@@ -28,7 +28,7 @@ pub struct Hello {
     pub version_max: u16,
     /// The identity of the caller.
     pub from: Identity,
-    /// The current start of the caller.
+    /// Identifies the current run of the calling node, so that the called node can detect an older copy of the caller's data folder.
     pub start: StartId,
     /// The node that the caller wants to reach.
     pub to: NodeId,
@@ -53,7 +53,7 @@ pub struct Welcome {
     pub version: u16,
     /// The called node.
     pub node: NodeId,
-    /// The incarnation and the current start of the called node.
+    /// The ids of the called node's data folder and of its current run.
     pub shown: Shown,
 }
 
@@ -315,11 +315,11 @@ fn seal(kind: u8, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Checks the header and returns the kind and the body. Wrong first bytes are reported at once.
+/// Validates a handshake message, and returns its kind and body. Wrong magic bytes cause an error even before the header is complete.
 fn open(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
     let common = bytes.len().min(MAGIC.len());
     if bytes[..common] != MAGIC[..common] {
-        // The first word of HTTP/1 requests and responses and of the HTTP/2 preface.
+        // Detect HTTP by the first four bytes of an HTTP/1 request, an HTTP/1 response or the HTTP/2 preface.
         let words: [&[u8]; 10] =
             [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"PATC", b"OPTI", b"CONN", b"PRI ", b"HTTP"];
         if bytes.len() < 4 && words.iter().any(|word| word.starts_with(bytes)) {
@@ -409,7 +409,7 @@ fn put_start(body: &mut Vec<u8>, start: StartId) {
     body.extend_from_slice(&start.value.to_le_bytes());
 }
 
-/// The optional field of a refusal with the newest known start of the caller.
+/// The tag of the optional field that carries `Refusal::known_start`.
 const TAG_KNOWN_START: u16 = 1;
 /// The optional field with the purpose of a connection, one byte.
 const TAG_LANE: u16 = 1;

@@ -195,11 +195,11 @@ struct Accepted {
 /// The open connections.
 #[derive(Debug, Default)]
 struct Connections {
-    /// The connections by peer and purpose: at most one of each.
+    /// The accepted connections: at most one for each combination of peer and lane (messages or bulk transfers).
     connections: BTreeMap<(NodeId, Lane), Accepted>,
     /// The running handshakes by number, each with a token that ends it. Invariant: at most `handshakes_max`.
     handshakes: BTreeMap<u64, CancellationToken>,
-    /// The number of the newest connection.
+    /// A counter that numbers the incoming connections. It holds the last number that was assigned.
     newest: u64,
     /// The last failed handshake that was logged as a warning.
     last_failure: Option<LoggedFailure>,
@@ -259,8 +259,8 @@ struct Door<M, D> {
     decode: D,
 }
 
-/// The accept task. A new caller beyond `handshakes_max` ends the oldest handshake. A correct peer needs only
-/// milliseconds, so silent callers cannot keep peers out.
+/// Accepts connections and starts a task for each. If more than `handshakes_max` handshakes are running, the oldest is aborted. A real peer finishes
+/// its handshake in milliseconds, so connections that send nothing cannot lock it out.
 async fn accept<M, D>(socket: TcpListener, door: Arc<Door<M, D>>, tasks: TaskTracker)
 where
     M: Send + 'static,
@@ -323,14 +323,14 @@ where
         let connection = Accepted { number, end: end.clone(), ended, is_member };
         let older = shared.register(peer, lane, connection);
         let since = Instant::now();
-        // Logged after a delay: a peer that refuses this node connects and disconnects twice a second, which would fill the log.
+        // Log the connection only once it has lasted for `BRIEF`. A peer that refuses this node reconnects twice a second, which would fill the log.
         let told = async {
             tokio::time::sleep(BRIEF).await;
             tracing::info!(%peer, "a peer has connected");
             std::future::pending().await
         };
         let receive = async {
-            // The core relies on this: after a frame of the new connection no frame of the older one arrives.
+            // Wait until the peer's previous connection has ended. The Raft core must not get frames of an old connection after those of a new one.
             if let Some(older) = &older {
                 older.cancelled().await;
             }
@@ -343,7 +343,8 @@ where
             error = receive => error,
             error = told => error,
         };
-        // The next connection waits only for this one. So this one must not end while the older connection can still deliver a frame.
+        // To keep a peer's frames in order, each connection waits for the end of its direct predecessor only. So this task must not end before its
+        // own predecessor has ended.
         drop(stream);
         if let Some(older) = older {
             older.cancelled().await;
@@ -391,8 +392,8 @@ where
         }
     }
 
-    /// Passes all complete frames on, as soon as the budget has space for them. Frames before a damaged one are
-    /// delivered.
+    /// Delivers the complete frames in `reader` to the inbox, and waits while the inbox's byte budget is used up. If a frame is damaged, the frames
+    /// before it are still delivered.
     async fn deliver(
         &self,
         peer: NodeId,
@@ -405,7 +406,7 @@ where
             let end = take_frames(reader, &mut frames, config.inbound_batch_len_max);
             if !frames.is_empty() {
                 self.shared.counts.frames_received.fetch_add(frames.len() as u64, Ordering::Relaxed);
-                // The frames of one read may slightly exceed the byte budget of the connection. Then they reserve the whole budget.
+                // A batch of frames may be larger than the connection's whole byte budget. Cap the reservation, or it would wait forever.
                 let bytes = inbox_bytes(&frames).min(config.inbound_bytes_max);
                 let bytes = u32::try_from(bytes).expect("the bound on inbound_bytes_max fits 32 bits");
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
@@ -427,7 +428,7 @@ fn inbox_bytes(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| frame.wire_len_bytes() + MESSAGE_BYTES).sum()
 }
 
-/// Takes complete frames, at most `len_max`. Returns whether the buffer holds no more.
+/// Moves complete frames from `reader` to `frames`, up to `len_max`. Returns true if it stopped because `reader` has no further complete frame.
 fn take_frames(
     reader: &mut FrameReader,
     frames: &mut Vec<Frame>,
@@ -513,9 +514,8 @@ impl ListenerState {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).handshakes.remove(&number);
     }
 
-    /// Registers an accepted connection and ends the previous one of the same peer and purpose: the peer has given it
-    /// up, which this node may not have noticed. Also ends the oldest connections beyond `strangers_max` and
-    /// `connections_max`. Returns the token that tells when the previous connection has ended.
+    /// Registers an accepted connection, and closes the previous connection of the same peer and lane, which the peer no longer uses. Also closes the
+    /// oldest connection if a connection limit is exceeded. Returns a `CancellationToken` that is cancelled once the previous connection has ended.
     fn register(&self, peer: NodeId, lane: Lane, connection: Accepted) -> Option<CancellationToken> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let older = state.connections.insert((peer, lane), connection);

@@ -1,7 +1,7 @@
-//! Outgoing connections: one link for each peer and purpose, with a task of its own.
+//! Outgoing connections. A link connects to one peer, for either messages or bulk transfers, and has its own task.
 //!
-//! A link without a connection takes no frames, and a link that loses its connection drops the waiting ones. They
-//! would be outdated after the pause, and the core sends new messages as soon as the link is connected again.
+//! A disconnected link refuses new frames and drops its queued frames. They would be outdated after the reconnect, and the Raft core sends new
+//! messages as soon as the link is connected again.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -38,14 +38,14 @@ pub enum LinkEvent {
         /// The start number that this node sent in the handshake and that the peer accepted.
         start: u64,
     },
-    /// The peer has refused the connection, because it knows a newer start of this node.
+    /// The peer has refused the connection, because it has seen a more recent start of this node. This node's data folder may be an older copy.
     OlderStart {
         /// The peer that refused the connection.
         peer: NodeId,
-        /// The newest start of this node that the peer claims to know.
+        /// The most recent `StartId` that the peer claims to have seen from this node.
         known: StartId,
     },
-    /// The peer has refused the connection, because it knows this node with another data folder, or does not know it.
+    /// The peer has refused the connection: it does not know this node as a member, or it has recorded a different data folder for this node.
     Disowned,
     /// The link has lost its connection. Frames that were queued or on their way may be lost.
     Down {
@@ -122,7 +122,7 @@ impl Link {
             last_error: Mutex::new(None),
             unknown_to_peer: AtomicBool::new(false),
         });
-        // The incarnation is random, so nodes that lost the same peer use different pauses.
+        // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
         let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
         let backoff = ReconnectPauses::new(config.backoff_first_ms, config.backoff_max_ms, seed);
         let node = endpoint.identity.node;
@@ -242,8 +242,8 @@ impl Worker {
                         {
                             let _ = inbox.send(wrap(LinkEvent::Disowned)).await;
                         }
-                        // The refusal may be outdated: a peer that was suspended may answer a handshake from before
-                        // this node took a newer start.
+                        // Ignore the refusal if this node has meanwhile raised its start number above `known`. A peer that was suspended may answer
+                        // an old handshake late.
                         if let LinkError::Refused(Refusal { known_start: Some(known), .. }) = error
                             && known.number >= (self.endpoint.start)().number
                         {
@@ -395,7 +395,7 @@ impl Worker {
             tokio::select! {
                 _count = self.waiting.recv_many(&mut frames, FRAMES_PER_WAKE_UP_MAX) => {
                     if frames.is_empty() {
-                        // The handle was dropped: no more frames will come.
+                        // The `Link` was dropped, so no more frames will be queued.
                         return LinkError::Stopping;
                     }
                     let taken_bytes: usize = frames.iter().map(Frame::wire_len_bytes).sum();
@@ -413,7 +413,7 @@ impl Worker {
         }
     }
 
-    /// Writes the frames, joined up to the size of one write.
+    /// Writes the frames to the socket, in batches of about `write_batch_bytes_max` bytes.
     async fn write_frames(
         &mut self,
         frames: &[Frame],
@@ -458,7 +458,7 @@ impl Worker {
         self.shared.unknown_to_peer.store(unknown, Ordering::Relaxed);
         let reason = error.to_string();
         let mut last = self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner);
-        // Both connections to a peer fail in the same way, so the bulk connection logs only at debug level.
+        // The bulk link logs failures only at debug level: the message link to the same peer fails too, and logs the warning.
         if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk {
             tracing::debug!(address = %self.shared.address, %reason, "not connected");
         } else {

@@ -8,11 +8,11 @@ use tokio::net::TcpStream;
 
 use crate::config::TransportConfig;
 
-/// Sets the options of a new connection.
+/// Sets the socket options of a new connection.
 ///
-/// No delay: frames are joined before they are written, so waiting for more would only add latency. Keepalive: the
-/// receiving side never sends, so without probes it would not notice that the peer's machine has disappeared.
-/// Unacknowledged timeout: see [`TransportConfig::unacknowledged_timeout_ms`].
+/// - `TCP_NODELAY`: the link already batches its frames, so Nagle's algorithm would only add latency.
+/// - Keepalive: the receiving side never sends, so it needs probes to notice that the peer's machine has disappeared.
+/// - `TCP_USER_TIMEOUT`: see [`TransportConfig::unacknowledged_timeout_ms`].
 pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);

@@ -1,5 +1,4 @@
-//! Starts all tasks of this crate. Each task has a name, which is in all its log lines, and belongs to a tracker, so
-//! that the owner can wait for its end.
+//! Starts all tasks of this crate. Each task has a name that appears in its log lines. A `TaskTracker` lets the node wait for the tasks at shutdown.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -11,19 +10,19 @@ use tracing::Instrument;
 /// The tasks of this crate.
 #[derive(Clone, Copy)]
 pub(crate) enum Task {
-    /// Connects to one peer and sends to it. Ends when its token is cancelled.
+    /// Connects to one peer and sends frames to it, until the link is stopped or dropped.
     Link {
         /// The id of the local node.
         node: NodeId,
         /// The peer to which the task connects.
         peer: NodeId,
     },
-    /// Accepts connections. Ends when its token is cancelled.
+    /// Accepts incoming connections until the listener is stopped.
     Accept {
         /// The id of the local node.
         node: NodeId,
     },
-    /// Serves one connection that a peer opened. Ends with the connection or when its token is cancelled.
+    /// Serves one connection that a peer opened, until the connection ends or the listener is stopped.
     Inbound {
         /// The address of the peer.
         address: SocketAddr,
@@ -36,7 +35,7 @@ pub(crate) fn spawn(tasks: &TaskTracker, task: Task, future: impl Future<Output 
     let span = match task {
         Task::Link { node, peer } => tracing::error_span!("link", %node, %peer),
         Task::Accept { node } => tracing::error_span!("accept", %node),
-        // The accept task starts this task, and its span already names the local node.
+        // This span needs no node id: its parent, the span of the accept task, already has the id.
         Task::Inbound { address } => tracing::error_span!("inbound", %address),
     };
     tasks.spawn(future.instrument(span));

@@ -22,7 +22,7 @@ const WATCHED: Duration = Duration::from_secs(5);
 /// Clients that write without a pause, and the duration of each write.
 struct Writers {
     stop: Arc<AtomicBool>,
-    /// The end of each write, and its duration.
+    /// The completion time and the duration of each write.
     writes: Arc<Mutex<Vec<(Instant, Duration)>>>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -85,8 +85,8 @@ fn term(cluster: &Cluster, node: usize) -> u64 {
     value.and_then(|value| value.trim().parse().ok()).expect("a node tells its term")
 }
 
-/// Q10: a follower is killed, stays away for more than four election timeouts, and returns under load. The leader stays. With `E2E_RETURNS=10`
-/// it returns ten times after 10 s each, and the test measures writes too: in nine of ten returns none takes longer than 500 ms.
+/// Q10: a follower is killed, and restarted under load after more than four election timeouts. The leader must not change. `E2E_RETURNS=10` repeats
+/// this ten times, with 10 s of downtime each, and also checks latency: in at least nine rounds, every write must finish within 500 ms.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_returns_after_an_absence_costs_no_leader() {
     let long = setting("E2E_RETURNS");
@@ -110,12 +110,12 @@ async fn a_follower_that_returns_after_an_absence_costs_no_leader() {
         assert_eq!(term(&cluster, leader), before, "the return of a follower costs no leader");
     }
     writers.stop().await;
-    // On a busy machine a write may be slow for other reasons.
+    // Check write latency only in the long run (`E2E_RETURNS`), and allow one slow round in ten, because a busy test machine also delays writes.
     assert!(long.is_none() || calm * 10 >= returns * 9, "{calm} of {returns} returns were calm");
 }
 
-/// Q14: with leases a node may not vote for an election timeout after its start. In a rolling restart each leader hands over to a node that may
-/// vote, or waits for such a node: no transfer fails, and no leader stops without a successor. `E2E_ROLLS=N` restarts all nodes N times.
+/// Q14: with read leases, a node must not vote during the first election timeout after its start. So in a rolling restart, each leader must wait
+/// until it can hand over to a node that is allowed to vote. No transfer may fail. `E2E_ROLLS=N` repeats the rolling restart N times.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_with_leases_always_finds_a_successor() {
     let settings = "[reads]\nby = \"lease\"\n\n[limits]\nsegment_bytes = \"4MiB\"\n";
@@ -143,7 +143,7 @@ async fn a_rolling_restart_with_leases_always_finds_a_successor() {
     }
 }
 
-/// Q11: a node is removed while it is down. When it comes back, its peers refuse it, and it tells its callers so.
+/// Q11: a node is removed while it is down. After its restart, the peers refuse its connections, and the node tells its callers that it was removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_removed_while_it_was_down_learns_it_when_it_returns() {
     let mut cluster = Cluster::start(3).expect("three servers start");

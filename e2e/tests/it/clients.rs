@@ -1,5 +1,5 @@
-//! The clients in Rust, Python and TypeScript behave alike, even while the leader is killed. Each non-Rust client has a
-//! driver that takes calls as JSON lines. The examples of their READMEs give the shown output.
+//! Checks that the Rust, Python and TypeScript clients behave alike, even when the leader is killed, and that their README examples print the
+//! documented output. The tests control each non-Rust client through a small driver program, which reads calls as JSON lines.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -165,7 +165,8 @@ async fn behaves(client: &mut Driver, cluster: &mut Cluster) {
     let own = connect_patiently(&cluster.endpoints());
     let mut first = own.watch(EventFilter::default(), None);
     let create = |id: usize| json!({ "machine": "job", "id": id.to_string(), "context": { "url": "u" }, "key": format!("k{id}") });
-    // Gets a feed position before all jobs from an event of another machine. Retries, because the watch misses events before it is connected.
+    // Get a position in the change feed before any job exists: create an unrelated instance and watch for its event. Repeat
+    // until an event arrives, because the watch misses events while it is still connecting.
     let mut event = None;
     while event.is_none() {
         let create = CreateInstance::default();

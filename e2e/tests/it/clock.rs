@@ -1,5 +1,5 @@
-//! Wall clocks that jump by hours, first that of the leader, then those of all nodes. The time of the log follows the clocks of a quorum: one wrong
-//! clock has no effect, the time never decreases, and the results for clients do not depend on it.
+//! Tests with wall clocks that jump by hours: first only on the leader, then on all nodes. The timestamps of log entries follow the clocks of a
+//! quorum, so one wrong clock must have no effect. Timestamps must never decrease, and the results for clients must not depend on them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -40,7 +40,7 @@ async fn jump(cluster: &mut Cluster, load: &Load, nodes: &[usize], hours: i32) {
     load.progress(SOME).await;
 }
 
-/// The time of the newest change, and the system time.
+/// Returns the log timestamp of the newest change of any instance, and the current system time.
 async fn times(cluster: &Cluster, load: &Load) -> (Duration, Duration) {
     let log = log_of(cluster, load).await;
     let last = Duration::from_millis(log.last().expect("there are changes").time_ms);

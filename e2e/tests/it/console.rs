@@ -91,7 +91,7 @@ fn picture(browser: &mut Browser, view: &str) {
 fn take(browser: &mut Browser, (width, height): (u32, u32), name: &str) {
     let Some(folder) = pictures() else { return };
     browser.size(width, height).expect("a size");
-    // The browser has drawn the new size after two frames.
+    // Wait for two animation frames, so that the browser has redrawn the page at the new window size.
     let drawn = "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))";
     browser.value("scrollTo(0, 0)").expect("it scrolls");
     browser.wait(drawn).expect("a frame");
@@ -137,7 +137,8 @@ fn each_view_shows_the_cluster() {
     }
 }
 
-/// Sends a proposal with the keyboard alone, so page updates must keep the focus. The first answer is lost; the retry must not be applied twice.
+/// Sends a proposal from the web console using only the keyboard; this fails if a page update takes the focus away from the
+/// input field. The test drops the first response, and checks that the retried proposal is applied only once.
 #[test]
 fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     let Some(mut browser) = permitted(Browser::start()) else { return };
@@ -201,7 +202,7 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     browser.wait(&format!("{acknowledged} > 0")).expect("changes");
     let leader = "[...document.querySelectorAll('tr')].find((row) => row.querySelector('.good.state'))?.cells[0].innerText";
     let mut before = browser.wait(leader).expect("a leader").as_str().expect("a name").to_owned();
-    // The leader is first killed, then the next one is paused. A paused node answers nothing, but its connections stay open.
+    // First kill the leader, then pause the next leader. A paused node answers nothing, but its connections stay open.
     take(&mut browser, TOUR, "tour-3");
     for (order, repair) in [("kill", "start"), ("pause", "resume")] {
         let node = before.trim_start_matches('n').to_owned();
@@ -223,7 +224,7 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Change')").expect("the end");
     let text = browser.value("document.querySelector('main').innerText").expect("a text").to_string();
     assert!(text.contains("None is lost, none was applied twice."), "{text}");
-    // The page lists the periods without a leader, newest first. So the last one is the period after the kill.
+    // The page lists the periods without a leader, newest first. Killing the leader was the first fault, so its period is last in the list.
     let before = text.rsplit(" s without a leader").nth(1).expect("an entry");
     let gap = before.rsplit(' ').next().and_then(|seconds| seconds.parse().ok());
     // The other nodes wait for an election timeout of a second before they elect another leader.

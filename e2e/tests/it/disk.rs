@@ -1,4 +1,4 @@
-//! Tests with file systems of their own, which are full, or lose their power.
+//! Tests of full disks and power failures. Each test puts the data of nodes on a small, separate file system.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use crate::load::connect_with;
 
 /// Small log files, so that a node creates new ones often.
 const SETTINGS: &str = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
-/// A refusal must come within this time. A proposal that waits instead takes longer: its timeout is 10 s in a node and 3 s in the client.
+/// A node with a full disk must refuse a write within this time. The value is below the timeouts of the client (3 s) and the
+/// node (10 s), so a timeout cannot be mistaken for a refusal.
 const WAITED: Duration = Duration::from_millis(2_500);
 /// The number of power failures. Each one happens at another moment.
 const OUTAGES: usize = 3;
@@ -27,8 +28,8 @@ fn cluster_on(disk: &SmallDisk, nodes: std::ops::Range<usize>) -> Cluster {
     Cluster::start_with(options).expect("three servers start")
 }
 
-/// Fills the disk repeatedly, because the nodes on it free space, until more than half of them report a full disk. Returns these nodes. From then on
-/// no entry is committed that could use the reserved space of the others.
+/// Fills the disk until more than half of `nodes` keep reporting a full disk, and returns the nodes that do. Filling once is not enough, because
+/// nodes free space. The remaining nodes may never report a full disk: without commits, they do not use up their preallocated log files.
 fn fill_for_good(cluster: &Cluster, disk: &SmallDisk, nodes: std::ops::Range<usize>) -> Vec<usize> {
     let begin = Instant::now();
     let says =
@@ -43,7 +44,7 @@ fn fill_for_good(cluster: &Cluster, disk: &SmallDisk, nodes: std::ops::Range<usi
     full
 }
 
-/// Sends a write to one node only: the node refuses it at once, with the reason and the fate.
+/// Checks that `node`, whose disk is full, refuses a write at once. The error must name the full disk and say that the write was not accepted.
 async fn refuses(cluster: &Cluster, node: usize) {
     let client = connect_with(&cluster.endpoint(node), RetryPolicy::never());
     let begin = Instant::now();

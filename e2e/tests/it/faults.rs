@@ -1,4 +1,4 @@
-//! One fault at a time under load: the reaction of the cluster, and no lost write.
+//! Each test injects one fault into a cluster under load. It checks how the cluster reacts, and that no acknowledged write is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,8 +67,8 @@ async fn a_leader_that_hears_nobody_is_replaced_and_nothing_acknowledged_is_lost
     replaced_when(three(Network::Mesh), cut).await;
 }
 
-/// The leader is paused until another leader has acknowledged writes. The test sends reads to the paused process. With `ignorant`, no message of
-/// the other nodes arrives before it has answered: the old leader must notice by itself that it may not answer.
+/// Checks that a deposed leader serves no stale data. Pauses the leader until a new leader has acknowledged writes, sends reads to the paused
+/// process, and resumes it. If `ignorant` is set, the old leader is also cut off from its peers, so it cannot learn of the new leader.
 async fn paused_beyond_its_reign(ignorant: bool) {
     let cluster = three(Network::Mesh);
     let (load, old) = loaded(&cluster).await;
@@ -126,8 +126,8 @@ async fn a_leader_that_was_paused_and_hears_of_no_other_serves_no_stale_read() {
 /// Ends a fault.
 pub(crate) type Heal = Box<dyn FnOnce(&Cluster)>;
 
-/// One follower is slow for a while. Clients of the other nodes must not wait for it: otherwise [`MANY`] acknowledgements would
-/// take four times [`HELD_UP`]. Afterwards the follower catches up.
+/// Checks that one slow follower does not delay the clients of the other nodes, and that it catches up afterwards. If
+/// commits waited for the slow follower, [`MANY`] writes would take four times as long as the time limit [`HELD_UP`].
 pub(crate) async fn causes_no_delay(
     cluster: Cluster,
     slow: impl FnOnce(&Cluster, usize, usize) -> Option<Heal>,
@@ -140,7 +140,7 @@ pub(crate) async fn causes_no_delay(
     let Some(heal) = slow(&cluster, leader, follower) else { return };
     let during = load.progress(MANY).await;
     println!("{MANY} acknowledgements took {before:?}, with the slow follower {during:?}");
-    // The limit grows with the time that was measured without a fault, so that the test passes on a slow or busy machine.
+    // Scale the time limit with the duration measured before the fault, so that the test passes on a slow or busy machine.
     let held_up = HELD_UP.max(4 * before);
     assert!(during < held_up, "{MANY} acknowledgements took {during:?}, before that {before:?}");
     heal(&cluster);
@@ -149,7 +149,7 @@ pub(crate) async fn causes_no_delay(
 
 /// The number of acknowledgements whose duration [`causes_no_delay`] measures.
 const MANY: usize = 1_000;
-/// The smallest time limit for `MANY` acknowledgements in [`causes_no_delay`].
+/// The time that [`causes_no_delay`] allows for `MANY` writes while a follower is slow. A slow test machine gets more time.
 const HELD_UP: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,7 +172,7 @@ async fn a_flapping_link_to_one_follower_does_not_hold_up_the_rest_and_it_catche
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&stop);
         let flapping = std::thread::spawn(move || {
-            // The rule changes every 30 ms: some connections are established, but none lasts.
+            // Every 30 ms the proxy switches between dropping, forwarding and holding bytes. So the nodes sometimes connect, but no connection lasts.
             let rules = [Rule::Cut, Rule::Open, Rule::Frozen, Rule::Open, Rule::Cut];
             for (rule, wire) in rules.iter().cycle().zip(wires.iter().cycle()) {
                 if seen.load(Ordering::Relaxed) {
@@ -194,7 +194,7 @@ async fn a_flapping_link_to_one_follower_does_not_hold_up_the_rest_and_it_catche
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_disk_of_one_follower_does_not_hold_up_the_rest() {
     let cluster = three(Network::Loopback);
-    // Each client sends one proposal at a time. If commits waited for this follower, a client would make at most two per second.
+    // Delay each fsync of the follower by 500 ms. If commits waited for the follower, each client could make at most two proposals per second.
     let slow = |cluster: &Cluster, _: usize, follower: usize| {
         let pid = cluster.pid(follower).expect("it runs");
         let delay = DiskFault::SyncDelay(Duration::from_millis(500));

@@ -1,9 +1,8 @@
-//! The calls of clients and the answers of real processes, as a history for the linearizability check of the simulator: some order of all
-//! calls on an instance, each at one moment between its call and its answer, must explain every answer.
+//! Records the calls of clients and the answers of real servers, and runs the simulator's linearizability check on this
+//! history. For each instance, the check searches for a sequential order of the calls that explains every answer.
 //!
-//! The time is the order in which calls and answers take one lock of the test process. So no answer is recorded before it arrived,
-//! and no call after it was sent. A repeated request is one call, which ends with the first answer. A call
-//! with an unknown result never ends.
+//! The history uses no clock: calls and answers are ordered by a lock in the test process. A call is recorded before it is sent, and an answer after
+//! it has arrived. A request and its retries count as one call, which ends with the first answer. A call with an unknown result never ends.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -19,8 +18,8 @@ use quorate_sim::check::linearizable::history::{
 };
 use quorate_sim::check::linearizable::search::{Effort, Verdict, judge};
 
-/// The limit of the check for each instance, in steps. Revisions in the answers leave few possible orders: the check needs about as many steps as
-/// there are operations.
+/// The most search steps that the linearizability check may take for one instance. It usually needs about one step for each
+/// operation, because the revision numbers in the answers rule out most orders.
 const STEPS_MAX: u64 = 10_000_000;
 
 /// A history to which many clients write. Clones share it.
@@ -33,10 +32,10 @@ pub(crate) struct Recorder {
 #[derive(Clone)]
 pub(crate) struct Record {
     history: History,
-    /// The start of each call since the record began, for error messages. The check needs only the order.
+    /// When each call started, measured from the start of the recording. Used only in error messages, not in the linearizability check.
     called: Vec<Duration>,
     began: Instant,
-    /// The instances, in the order of their object numbers.
+    /// The instance ids. The linearizability check identifies an instance by its position in this list.
     ids: Vec<String>,
     numbers: BTreeMap<String, u64>,
     /// The number of logical processes so far.
@@ -91,7 +90,7 @@ impl Recorder {
     }
 }
 
-/// One logical process of a history.
+/// A caller in the recorded history that makes one call at a time. It is not a process of the operating system.
 pub(crate) struct Process {
     number: u64,
     recorder: Recorder,
@@ -197,7 +196,7 @@ impl Record {
             .map_or("?", String::as_str)
     }
 
-    /// All operations on one object, one per line.
+    /// Formats all recorded operations on one instance for an error message, one per line.
     fn story(&self, object: Object) -> String {
         let mut text = String::from("  called at (after) - answered at | process | call | answer\n");
         for (operation, called) in self.operations().iter().zip(&self.called) {
@@ -216,7 +215,7 @@ impl Record {
     }
 }
 
-/// The events and states of `lifecycle`, with the names that the check uses.
+/// Maps the event names of the machine `lifecycle` to the events of the linearizability check.
 pub(crate) const EVENTS: [(&str, Event); 3] =
     [("start", Event::Start), ("stop", Event::Stop), ("reset", Event::Reset)];
 
@@ -234,11 +233,11 @@ pub(crate) fn standing(state: &str, revision: u64) -> Standing {
 pub(crate) struct Change {
     /// The index of the log entry that caused the change.
     pub(crate) index: u64,
-    /// The new state.
+    /// The state and revision of the instance after the change.
     pub(crate) standing: Standing,
     /// The time of the entry, in milliseconds since 1970.
     pub(crate) time_ms: u64,
-    /// The key of the proposal, if it had one.
+    /// The idempotency key of the proposal, if it had one.
     pub(crate) key: Option<String>,
 }
 
@@ -305,7 +304,7 @@ fn rejected(rejection: &outcome::Rejection) -> Answer {
     Answer::Rejected(state.zip(rejection.revision).map(|(state, revision)| standing(state, revision)))
 }
 
-/// A call with the fate `NotAccepted` changes nothing. Any other call may have been applied, or may still be.
+/// Converts a client error for the linearizability check: `Refused` if the call was not accepted, `None` if it may take effect or has done so.
 fn refused(error: &ClientError) -> Option<Answer> {
     match error.fate() {
         Fate::NotAccepted => Some(Answer::Refused),

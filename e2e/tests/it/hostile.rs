@@ -1,4 +1,5 @@
-//! Real processes and an attacker on their peer ports. `QUORATE_HOSTILE_SECONDS` sets the duration (3), `QUORATE_HOSTILE_SEED` the seed.
+//! Tests in which an attacker sends messages to the peer ports of real servers. `QUORATE_HOSTILE_SECONDS` sets the duration
+//! (default: 3), and `QUORATE_HOSTILE_SEED` the random seed.
 
 use std::time::{Duration, Instant};
 
@@ -65,7 +66,7 @@ async fn the_loop_of_a_server_does_not_read_what_peers_send() {
     let (body, begun) = (Bytes::from(vec![7; 4 << 20]), Instant::now());
     while processor_ticks(&process, "n1 links") < 20 {
         assert!(begun.elapsed() < BOUND, "the server does not read: {:?}", hostile.links[0].1[0].status());
-        // A frame of an unknown kind closes the connection after it was read and checked.
+        // Send a large frame of an unknown kind. The node reads and checks the whole frame before it closes the connection.
         let _ = hostile.links[0].1[0].try_send(Frame { kind: 200, body: body.clone() });
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

@@ -9,7 +9,7 @@ use crate::load::Load;
 /// The number of acknowledgements to wait for, so that the history has enough answers to forge.
 const SOME: usize = 400;
 
-/// The state of every instance of `lifecycle` at this revision: the states repeat in a cycle.
+/// Computes the state of a `lifecycle` instance from its revision. This is possible because the machine cycles through three states.
 fn standing(revision: u64) -> Standing {
     let phase = match revision % 3 {
         1 => Phase::Init,
@@ -30,7 +30,7 @@ fn known_before(record: &Record, operation: &Operation) -> Option<Standing> {
     moves.max_by_key(|there| there.revision)
 }
 
-/// Finds the last operation for which `forge` has another answer, changes the answer, and expects the check to fail.
+/// Asserts that the linearizability check detects one forged answer. Forges the last operation for which the closure `forge` returns an answer.
 fn caught(record: &Record, what: &str, forge: impl Fn(&Record, &Operation) -> Option<Answer>) {
     let forged = record.operations().iter().enumerate().rev();
     let found = forged.filter(|(_, operation)| operation.answered.is_some());

@@ -90,8 +90,9 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     create(&client, "lifecycle", "other").await;
 }
 
-/// Q02, Q03: the client retries a request whose answer was evicted. It must not be applied again, and its fate is unknown: after `not_accepted` the client
-/// would send it with another key. The table holds 524,288 keys, and each is a write of its own.
+/// Q02, Q03: a client retries a request whose answer was evicted from the table of idempotency keys. The request must not be
+/// applied again. The error must report an unknown outcome, because `not_accepted` would make the client resend the request
+/// with a new key. The test is slow: filling the table takes 524,288 writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     if setting("E2E_LONG").is_none() {

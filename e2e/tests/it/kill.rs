@@ -24,7 +24,7 @@ async fn every_acknowledged_proposal_survives_random_kills_exactly_once_on_every
     let mut kills = 0;
     let killing = tokio::task::spawn_blocking(move || {
         let begin = Instant::now();
-        // The seed decides the sequence of nodes and pauses, but not the state of the processes at that time.
+        // The seed fixes which nodes are killed and the pauses between kills. Runs still differ, because the timing of real processes varies.
         let mut random = 0x9E37_79B9_7F4A_7C15_u64;
         // A slow machine continues beyond the planned duration until it has made `KILLS_MIN` kills.
         while begin.elapsed() < long || kills < KILLS_MIN {

@@ -1,8 +1,7 @@
-//! Clients that work during faults, and the check of their answers. Each client sends events to its own instances and
-//! repeats every proposal with the same key until it gets an answer: afterwards each must be on every node exactly
-//! once. In between it uses instances that all clients share, in every way that the interface allows
-//! ([`crate::shared`]). All calls are recorded, and the check of [`crate::history`] must find an order that explains
-//! every answer. Other threads send stale reads to every node, which have their own rule ([`crate::stale`]).
+//! Generates client load during faults, and checks the answers. Each client proposes events to its own instances, and retries with the same
+//! idempotency key until it gets an answer. Afterwards each proposal must be on every node exactly once. Between these proposals, the clients read
+//! and write shared instances ([`crate::shared`]). All calls are recorded and checked for linearizability ([`crate::history`]). Other threads send
+//! stale reads to every node; these reads are checked separately ([`crate::stale`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -22,10 +21,10 @@ use crate::stale::{self, Glance, Readers};
 
 /// The number of transitions after which a client creates a new instance. It is low enough that the history of an instance keeps all of them.
 const LIFE_LEN: usize = 600;
-/// The time limit of one attempt. Shorter than the default of the client, so that it leaves a hanging node soon.
+/// The timeout of one attempt of a request. It is shorter than the default, so that a client soon switches from a hanging node to another node.
 const ATTEMPT: Duration = Duration::from_secs(3);
 
-/// The acknowledged proposals for an instance of one client: their keys, in order.
+/// An instance that only one client writes to, with the idempotency keys of its acknowledged proposals, in order.
 pub(crate) struct Life {
     id: String,
     keys: Vec<String>,
@@ -40,7 +39,7 @@ pub(crate) struct Load {
     readers: Readers,
 }
 
-/// Counters of the clients' own proposals and creations.
+/// Statistics of the writes that the clients make to their own (not shared) instances.
 #[derive(Default)]
 pub(crate) struct Tally {
     /// The number of acknowledged proposals.
@@ -94,7 +93,7 @@ impl Load {
         begin.elapsed()
     }
 
-    /// The number of calls that clients have given up so far, and the longest request.
+    /// Returns the number of calls that failed after all retries, and the duration of the slowest call.
     pub(crate) fn failures(&self) -> (usize, Duration) {
         let slowest_ms = self.tally.slowest_ms.load(Ordering::Relaxed);
         (self.tally.failed.load(Ordering::Relaxed), Duration::from_millis(slowest_ms))
@@ -219,7 +218,7 @@ impl OwnClient {
     }
 }
 
-/// The pause between two attempts. It only decides how often a client tries a dead node.
+/// Sleeps between two attempts of a request, so that a client does not retry a dead node in a busy loop.
 pub(crate) async fn pause() {
     tokio::time::sleep(Duration::from_millis(20)).await;
 }

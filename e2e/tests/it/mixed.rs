@@ -156,7 +156,7 @@ fn mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing() {
 async fn mixed(network: Network) {
     let kinds = kinds(network);
     let (seed, long) = (setting("E2E_SEED").unwrap_or(1), setting("E2E_LONG").unwrap_or(0));
-    // Small log files, so that the disk is full soon.
+    // A node notices an injected full disk only when it allocates a log file. Small log files make that happen soon.
     let settings = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
     let options = Options { network, settings, ..Options::default() };
     let mut cluster = Cluster::start_with(options).expect("three servers start");
@@ -164,8 +164,8 @@ async fn mixed(network: Network) {
     load.progress(SOME).await;
     let (mut random, clock, mut round) = (Random(seed), Instant::now(), 0);
     while round < kinds.len() || clock.elapsed() < Duration::from_secs(60 * long) {
-        // Each kind of fault comes in turn. The random generator chooses the node, in two of three rounds the leader,
-        // and the fault of a second node.
+        // The rounds cycle through the kinds of fault. The faulty node is random, and is the leader in two of three rounds
+        // on average. In some rounds, a second node gets a random fault too.
         let leader = cluster.wait_leader(0, |_| true).expect("a node leads");
         let drawn = [leader, random.below(3)][random.below(2)];
         let first = (drawn, kinds[round % kinds.len()]);

@@ -93,7 +93,7 @@ fn what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again() {
         cluster.heal().expect("it heals");
         assert!(answered(&mut first).contains("201"), "it is sent again");
 
-        // The second connection is opened only now, because a node closes idle connections.
+        // Open the second connection just before its use, because a node closes idle connections.
         let mut second = connect(BOUND).expect("it listens");
         net.lose(Party::Test, Party::Node(0)).expect("a rule");
         wish(&mut second, "unsaid");
@@ -176,7 +176,7 @@ fn a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connecti
     );
 }
 
-/// A node that is killed while its packets are dropped cannot close its connections, so its peers still use them.
+/// A node is killed while the network drops its packets, so its peers never see its connections close. The restarted node must still rejoin.
 #[test]
 fn a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back() {
     alone("net::a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back", || async {

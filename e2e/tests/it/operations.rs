@@ -45,7 +45,7 @@ async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_t
     let cluster = three(quorate_e2e::Network::Loopback);
     let (load, leader) = loaded(&cluster).await;
     let before = load.progress(SOME).await;
-    // A leader keeps the leadership if all disks are equally slow. So on a slow machine the injected delay must be longer.
+    // A leader hands over only if its disk is slower than those of its peers. So scale the injected delay with this machine's normal fsync time.
     let own = (0..3).map(|node| sync_time(&cluster, node)).max().unwrap_or_default();
     let latency = before * u32::try_from(CLIENTS).expect("a few") / u32::try_from(SOME).expect("some");
     let delay = Duration::from_millis(50).max(4 * own).max(latency);
@@ -71,8 +71,8 @@ async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_t
     verify(&cluster, load).await;
 }
 
-/// A fourth process joins a cluster that has compacted its log, gets the snapshot over the bulk connection, and becomes a voter. Then
-/// an old node is removed: `cluster status`, `/readyz` and its log say so, and it does not disturb the others.
+/// A fourth node joins a cluster that has compacted its log, receives a snapshot, and becomes a voter. Then an old node is removed. `cluster status`,
+/// `/readyz` and that node's log output must report the removal, and the removed node must not disturb the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_behind_a_cut_log_and_one_that_is_removed_says_so() {
     let options = Options { settings: SMALL, ..Options::default() };
@@ -108,7 +108,7 @@ async fn a_node_joins_behind_a_cut_log_and_one_that_is_removed_says_so() {
     verify(&cluster, load).await;
 }
 
-/// Q11: a removed node answers reads and writes at once, names the reason, and `cluster status` asks the next endpoint.
+/// Q11: checks that a removed node refuses a request at once and reports its removal, and that `cluster status` then tries the next endpoint.
 async fn refuses_callers(cluster: &Cluster, removed: usize) {
     let begin = Instant::now();
     let answer = http_get(cluster.api(removed), "/v1/machines").expect("its process goes on");

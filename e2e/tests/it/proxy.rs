@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_e2e::BOUND;
 use quorate_e2e::proxy::{Mesh, Rule};
 
-/// Both ends of a connection from node 0 to node 1 through a mesh of two.
+/// Starts the proxies for two nodes, and connects node 0 to node 1 through them. Returns the proxies and both ends of the connection.
 fn connected() -> (Mesh, TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();

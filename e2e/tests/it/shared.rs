@@ -62,8 +62,8 @@ impl Wish {
         }
     }
 
-    /// Repeats the call until there is an answer, if a repetition is safe, for a limited number of attempts. `None`: the result is
-    /// unknown.
+    /// Sends the write and, if it has a request id, retries it until there is an answer, up to `ATTEMPTS` attempts. Returns
+    /// `None` if the result stays unknown.
     async fn insist(
         &self,
         known: Known,
@@ -77,7 +77,7 @@ impl Wish {
                 (Known::Key | Known::Session, None) => pause().await,
                 (Known::No, _) | (_, Some(_)) => break,
             }
-            // If a repetition was not accepted, the first attempt may still have been applied.
+            // If a retry is refused, the result stays unknown, because an earlier attempt may have been applied.
             told = self.ask(client, id, options).await.filter(|told| *told != Answer::Refused);
         }
         told
@@ -147,7 +147,7 @@ impl Worker {
                 if !self.session_is_open {
                     self.session_is_open = self.patient.open_session(self.session).await.is_ok();
                 }
-                // All earlier requests of the session are answered or abandoned, so this request acknowledges them.
+                // Acknowledge all earlier requests of the session: the client has received their answers or has given up on them.
                 let (session, sequence) = (self.session, self.requests);
                 let request = SessionRequest { session, sequence, acknowledged: sequence - 1 };
                 let options =
@@ -198,7 +198,7 @@ impl Worker {
         self.process.answer(Some(last.map_or(Answer::Refused, |last| Answer::Standing(Some(last)))));
     }
 
-    /// A list reads all shared instances at one moment; the check treats it as one read of each.
+    /// Sends a list request, and records it for the linearizability check as one read of each shared instance.
     async fn list(&mut self, client: &Client) {
         let ids: Vec<String> = (0..SLOTS).map(|slot| self.shared.id(slot)).collect();
         for (process, id) in self.listed.iter().zip(&ids) {

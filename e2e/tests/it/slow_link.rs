@@ -1,8 +1,8 @@
-//! A new node behind a slow link gets a large state as a snapshot over 10 Mbit/s, and becomes a voter. In the meantime
-//! the leader that sends the snapshot is killed and returns, and the leadership moves once more. The other nodes continue to work.
+//! A new node receives a large snapshot over a slow link, and becomes a voter. During the transfer, the leader is killed and
+//! restarted, and then the leadership moves once more. The other nodes must continue to serve clients.
 //!
-//! 8 MiB over 5 Mbit/s by default. `E2E_STATE_MB=500 cargo test --release -p quorate-e2e --test it slow_link -- --nocapture` uses a larger state
-//! and 10 Mbit/s, and takes about ten minutes.
+//! By default the state has 8 MiB and the link carries 5 Mbit/s. This command uses a larger state and 10 Mbit/s, and takes
+//! about ten minutes: `E2E_STATE_MB=500 cargo test --release -p quorate-e2e --test it slow_link -- --nocapture`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -146,7 +146,7 @@ async fn make_state(cluster: &Cluster, count: usize) {
     }
 }
 
-/// Fills the log with rejected proposals, until the newest snapshot of `node` covers all instances.
+/// Makes `node` take a snapshot that covers all instances. To trigger the snapshot, fills the log with large proposals that are rejected.
 async fn snapshot_holds_it_all(cluster: &Cluster, node: usize) {
     let made = metric(cluster, node, "quorate_commit_index");
     let begun = || cluster.said(node).expect("it runs").matches("stood_us=").count() as u64;
@@ -254,7 +254,7 @@ fn memory_of(pid: u32) -> u64 {
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// The longest pause of the state machine of any node for a snapshot, in microseconds, from the logs of the nodes.
+/// Returns the longest time for which taking a snapshot blocked a state machine, in microseconds. Reads the log output of all nodes.
 fn stood_us(cluster: &Cluster) -> u64 {
     let logs = (0..cluster.size()).filter_map(|node| cluster.said(node).ok());
     let stood = |log: String| -> u64 {

@@ -1,6 +1,5 @@
-//! Stale reads during faults. They are not linearizable, so the linearizability check ignores them. Each names the last entry
-//! of the state that it has read, and must show exactly the result of the log up to
-//! that entry, whichever node answers.
+//! Sends stale reads during faults, and checks them. The linearizability check does not apply to stale reads. Instead, each
+//! answer includes the node's applied index, and must show exactly the state that the log produces up to that index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use crate::history::{Recorder, changes, standing};
 
 /// How many of the most recently used instances each reader reads in turn.
 const BUSY: usize = 4;
-/// The pause between two reads of one node. It only decides the number of reads.
+/// The pause between two stale reads on one node. It limits the read rate; correctness does not depend on it.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The result of one stale read.

@@ -25,7 +25,7 @@ async fn a_rolling_upgrade_loses_nothing_and_repeats_nothing() {
         cluster.upgrade(node).expect("the new version starts on the data of the old one");
         load.progress(SOME).await;
     }
-    // A restart shows that the new version reads what it has written since.
+    // Restart all nodes, to check that the new version can read the data that it has written since the upgrade.
     for node in 0..cluster.size() {
         cluster.kill(node).expect("it runs");
         cluster.run(node).expect("it starts again");

@@ -1,4 +1,4 @@
-//! Checks that an import cycle within a crate has at most three files, so that the crate can be read from the bottom up.
+//! Checks that an import cycle within a crate has at most three files, so that the files can be read in the order of their dependencies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The paths of a file's `use crate::` imports, as in `check/calm/Calm`. Indented imports, such as those of test modules, do not count.
+/// Lists a file's `use crate::` imports, with `/` in place of `::`. Indented imports, such as those of test modules, are ignored.
 fn imported(rust: &RustText) -> Vec<String> {
     let mut items = Vec::new();
     for rest in rust.code.split("\nuse crate::").skip(1) {
@@ -35,7 +35,7 @@ fn imported(rust: &RustText) -> Vec<String> {
     items
 }
 
-/// The file that holds an item of the crate in `folder`.
+/// Finds the source file for the import path `item` (separated by `/`). `folder` is the root folder of the crate.
 fn file_of<'a>(tree: &'a Tree, folder: &str, item: &str) -> Option<&'a str> {
     let file = [".rs", "/mod.rs"].iter().find_map(|end| tree.get(&format!("{folder}/src/{item}{end}")));
     file.map(|file| file.path.as_str()).or_else(|| file_of(tree, folder, item.rsplit_once('/')?.0))

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::tidy::{Finding, TextFile, Tree};
 
-/// The documents whose names of files and functions are checked.
+/// The documents in which tidy checks that each mentioned source file and function exists.
 const MAPS: &[&str] =
     &["ARCHITECTURE.md", "AGENTS.md", "docs/life-of-a-proposal.md", "SECURITY.md", "docs/security-audit.md"];
 /// The document that lists each function that a proposal passes through, and the maximum number of these functions. Lower
@@ -57,8 +57,8 @@ fn check_names(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Checks the lines of the form "- `caller.rs::f` calls `callee.rs::g`, ...": `f` must call `g` directly. So a function that
-/// is inserted between the two must be added to the document.
+/// Checks a document that lists a call chain, in lines of the form "- `caller.rs::f` calls `callee.rs::g`, ...". The function `f`
+/// must call `g` directly, so the document cannot omit a step.
 fn check_way(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     let mut way: BTreeSet<&str> = BTreeSet::new();
     for (number, line) in file.text.lines().enumerate().filter(|(_, line)| line.starts_with("- `")) {
@@ -89,7 +89,7 @@ fn check_way(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Whether `name` in a document means the file at `path`: the end of the path, with or without `crates` and `src`.
+/// Whether the file name `name` in a document refers to `path`. It must match the end of `path`, but may omit the folders `crates` and `src`.
 fn names_file(name: &str, path: &str) -> bool {
     let short: Vec<&str> = path.split('/').filter(|part| *part != "crates" && *part != "src").collect();
     [path, &short.join("/")].iter().any(|path| *path == name || path.ends_with(&format!("/{name}")))

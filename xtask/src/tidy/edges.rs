@@ -1,9 +1,8 @@
-//! The allowed dependencies between the crates of the workspace. A new one is a decision: change the table
-//! and ARCHITECTURE.md in a commit of its own.
+//! Checks the dependencies between the crates of the workspace. To allow a new dependency, change `EDGES` and ARCHITECTURE.md in a separate commit.
 
 use crate::tidy::{Finding, Tree};
 
-/// A crate, and the crates that its code may import. Tests may import more.
+/// For each crate, the workspace crates on which it may depend. Dev-dependencies are not restricted.
 const EDGES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("log", &["core"]),

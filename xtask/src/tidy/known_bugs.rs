@@ -1,5 +1,5 @@
-//! Known bugs and their tests: every id in a comment has a line in docs/known-bugs.md, and every id that is listed
-//! there as tested is in a comment.
+//! Checks the ids of known bugs. Each bug id in a comment must be listed in docs/known-bugs.md. Each bug that is listed there as
+//! tested must be mentioned in a comment.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -36,7 +36,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
             }
             let parts = parts(word.text);
             for (place, part) in parts.iter().enumerate() {
-                // No-op is the usual name of an entry without a payload.
+                // The glossary forbids "op", but "no-op" is allowed: it is the usual name of an entry without a payload.
                 let no_op = part == "op" && place > 0 && parts[place - 1] == "no";
                 let avoided = AVOIDED.iter().find(|(avoided, _)| avoided == part && !no_op);
                 if let Some((avoided, instead)) = avoided {

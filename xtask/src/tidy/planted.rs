@@ -1,5 +1,5 @@
-//! Checks the planted bugs: deliberate bugs that prove that the simulator finds them. Each is at exactly one place in the code, and the simulator's
-//! command `planted` tries each. Only the simulator has the feature that enables them, and it is off by default.
+//! Checks the planted bugs: deliberate bugs that test the simulator. Each bug must be at exactly one place in the code, and the
+//! simulator's command `planted` must try it. Only the simulator may enable their cargo feature, and not by default.
 
 use crate::tidy::{Finding, TextFile, Tree};
 

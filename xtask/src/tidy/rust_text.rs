@@ -1,12 +1,11 @@
-//! Rust source as text, with comments and the content of strings told apart from code. Not a parser: enough to count lines
-//! and to find words, and simple enough to trust.
+//! A simple scanner that separates Rust code from comments and string contents. It is not a parser: it only counts lines and finds words.
 
 /// One Rust file.
 #[derive(Debug)]
 pub struct RustText {
     /// The source with comments and the content of strings and characters replaced by spaces; lines stay where they are.
     pub code: String,
-    /// The source with comments alone replaced by spaces.
+    /// The source with its comments replaced by spaces. String literals are kept.
     pub with_strings: String,
     /// For each line, whether it is in an item marked `#[cfg(test)]`.
     test_lines: Vec<bool>,
@@ -52,7 +51,7 @@ impl RustText {
         std::iter::from_fn(move || {
             let bytes = code.as_bytes();
             while at < bytes.len() && !is_word_start(bytes[at]) {
-                // A number with a suffix is one token, not a word.
+                // Skip a whole number literal, so that a suffix such as `u64` is not taken for an identifier.
                 if bytes[at].is_ascii_digit() {
                     while at < bytes.len() && is_word_byte(bytes[at]) {
                         at += 1;
@@ -90,7 +89,7 @@ impl RustText {
         !self.lines_with(&format!("fn {name}")).is_empty()
     }
 
-    /// Whether a function of this name contains the word `callee`.
+    /// Whether the body of a function called `name` contains the identifier `callee`.
     pub fn calls(&self, name: &str, callee: &str) -> bool {
         let definition = format!("fn {name}");
         self.code.match_indices(&definition).any(|(at, _)| {
@@ -103,7 +102,8 @@ impl RustText {
         })
     }
 
-    /// The source without comments and tests, and with normalized whitespace. Format documents carry the hash of this text.
+    /// The source without comments and tests, and with normalized whitespace. A document that describes a byte format records the
+    /// hash of this text, so that tidy notices when the code changes.
     pub fn essence(&self) -> String {
         let lines = self.with_strings.lines().enumerate().filter(|(at, _)| !self.is_test_line(at + 1));
         lines.flat_map(|(_, line)| line.split_whitespace()).collect::<Vec<_>>().join(" ")
@@ -118,7 +118,7 @@ fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// The source without comments and string contents, and the source without comments only.
+/// Returns two copies of `source`. In the first, comments and string contents are replaced by spaces; in the second, only comments are.
 fn mask(source: &str) -> (String, String) {
     let bytes = source.as_bytes();
     let mut code = bytes.to_vec();

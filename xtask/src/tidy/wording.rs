@@ -7,10 +7,10 @@ use crate::tidy::{Finding, Tree};
 
 /// How many vague pronouns a folder may have for each 1,000 words.
 const PER_THOUSAND_MAX: usize = 2;
-/// A folder with fewer words is treated as if it had this many, so two vague pronouns are always allowed.
+/// The minimum word count that is used to compute a folder's limit of vague pronouns. So even a folder with little text may have two.
 const WORDS_MIN: usize = 1_000;
 
-/// Pronouns that hide the name of the thing that acts.
+/// The words that count as vague pronouns in comments and documents.
 const PRONOUNS: &[&str] =
     &["who", "whoever", "whom", "nobody", "somebody", "everybody", "anybody", "whatever"];
 /// Pairs of words that count as vague pronouns, because they replace a noun.
@@ -69,7 +69,7 @@ fn comment(line: &str) -> &str {
     line.match_indices("//").find(|(at, _)| begins(*at)).map_or("", |(at, _)| &line[at..])
 }
 
-/// Words in prose. A name such as `who_leads` is one word and no pronoun.
+/// Splits `prose` into words. An identifier such as `who_leads` stays one word, so its parts do not count as pronouns.
 fn words(prose: &str) -> impl Iterator<Item = &str> {
     let words = prose.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
     words.filter(|word| word.contains(char::is_alphabetic))

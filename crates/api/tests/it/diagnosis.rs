@@ -61,7 +61,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     let slow_leader = status(Some(1), [json!({"fsync_p99_us": 262_144}), well(), well()]);
     check(&[slow_leader], &["slow_disk 1"], "the disk of node 1, the leader, is slow");
     let skewed = || json!({"clock_skew_ms": 60_000});
-    // Both followers seem to have the same skew, so the leader's own clock is the wrong one.
+    // Both followers are 60 s ahead of the leader. They agree with each other, so the diagnosis must blame the leader's clock.
     check(&[status(Some(1), [well(), skewed(), skewed()])], &["clock_off 1"], "60000 ms behind");
 
     let no_quorum = status(None, [well(), down(), down()]);
@@ -75,7 +75,8 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     );
 }
 
-/// Node 3 is partitioned from the other nodes, but answers the client. The diagnosis must report only that, and not a missing leader.
+/// Node 3 is partitioned from the other nodes, but answers the client. The diagnosis must report the partition.
+/// It must not report a missing leader just because node 3 knows none.
 #[test]
 fn a_node_that_answers_only_the_caller_is_named_as_cut_off() {
     let silent = || json!("timed out");

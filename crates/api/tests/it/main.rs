@@ -1,4 +1,4 @@
-//! The JSON of the HTTP interface.
+//! Tests of the JSON types of the HTTP interface.
 
 #![allow(clippy::unwrap_used)]
 

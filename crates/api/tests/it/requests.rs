@@ -7,7 +7,7 @@ use quorate_api::proposal::Propose;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Parses `text` and checks that it is written in the same form.
+/// Parses `text` as a `T`, and checks that serializing the value gives the same JSON.
 fn check<T: Serialize + DeserializeOwned>(text: &str) -> Result<(), String> {
     let value: T = serde_json::from_str(text).map_err(|error| error.to_string())?;
     assert_eq!(
@@ -31,7 +31,7 @@ fn documented_requests_are_read() {
     check::<OpenSession>(r#"{"id":"00112233445566778899aabbccddeeff"}"#).unwrap();
 }
 
-/// If a misspelt `expect` were ignored, the server would commit a proposal that the caller wanted to guard.
+/// Unknown fields must be errors. Otherwise a typo in `expect` would silently remove the precondition of a proposal.
 #[test]
 fn unknown_request_fields_are_errors() {
     for text in [r#"{"event":"a","expcet":{}}"#, r#"{"event":"a","expect":{"rev":1}}"#] {

@@ -1,4 +1,4 @@
-//! The status and the exit code of each answer, and the tables of them in the documentation.
+//! Tests the HTTP status and the exit code of each answer, and compares them with the tables in the documentation.
 
 use quorate_api::meaning::{Exit, Meaning};
 use quorate_api::outcome::RejectionCode;
@@ -52,7 +52,7 @@ fn problems_have_their_documented_status_and_exit_code() {
     }
 }
 
-/// A script repeats a command that ends with "error". If the command was applied, the exit code must say so.
+/// If a failed command was applied or may have been, the exit code must say so. Otherwise a script could retry and apply the command twice.
 #[test]
 fn the_exit_code_tells_the_fate_before_the_kind_of_the_problem() {
     for code in [ProblemCode::Internal, ProblemCode::NoLeader, ProblemCode::TimedOut, ProblemCode::Other] {

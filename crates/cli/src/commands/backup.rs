@@ -105,7 +105,7 @@ fn lock(path: &Path) -> Result<File, Failure> {
         let mut options = File::options();
         let file = options.create(true).truncate(false).write(true).mode(0o600).open(path)?;
         file.try_lock()?;
-        // Another process may have finished and renamed the file between `open` and `try_lock`.
+        // Check that `path` still names the locked file: another download may have renamed it between `open` and `try_lock`.
         if identity(file.metadata()?) != std::fs::metadata(path).ok().and_then(identity) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -241,7 +241,7 @@ impl Progress {
             let bar = ProgressBar::new(total.unwrap_or_default());
             let style =
                 ProgressStyle::with_template("{msg:9}  {bar:40} {bytes:>12} of {total_bytes}  {eta} left");
-            // An invalid template would only change the look of the bar.
+            // If the template of the progress bar is invalid, use the default style instead of failing.
             bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
             bar.set_message(doing);
             bar

@@ -37,8 +37,8 @@ pub(crate) async fn status(context: &mut Context) -> Result<Exit, Failure> {
 /// Runs `cluster add`: adds a node, and prints its id and the command that starts it.
 pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, Failure> {
     let added = context.client.add_member(add).await.map_err(Failure::of_write)?;
-    // Warn about the required feature level, because the version of the new node is unknown here. If the status request
-    // fails, the command still succeeds: the node was added.
+    // This command cannot check that the new node supports the cluster's feature level, so it prints a warning.
+    // If the level cannot be fetched, skip the warning: the node was added anyway.
     let levels = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
     if let Some(level) = levels.iter().filter_map(|member| member.feature_level).max() {
         warn(&format!(

@@ -56,7 +56,7 @@ pub(crate) async fn zip(
     let mut collected = Collected::default();
     collected.add("diagnosis.json", Ok(json(&diagnosis)));
 
-    // Take the members from all answers: this program may reach a node that is cut off from the other nodes.
+    // Merge the member lists from all nodes that answered, because the list of a partitioned node may be incomplete.
     let statuses = answers.iter().filter_map(|answer| answer.as_ref().ok());
     let members = statuses.flat_map(|status| &status.members).map(|member| (member.id, member.api.clone()));
     let members = members.collect::<BTreeMap<_, _>>();

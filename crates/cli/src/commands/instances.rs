@@ -156,7 +156,8 @@ pub(crate) async fn list(
     Ok(Exit::Ok)
 }
 
-/// Adds a hint for an unknown machine or state. Other failures stay as they are: after a timeout, a look-up for the hint would wait again.
+/// Converts an error of `list` into a failure, with a spelling hint for an unknown machine or state.
+/// The hint needs another request to the cluster, so it is not looked up after other errors, such as a timeout.
 async fn explain_list(
     context: &Context,
     error: quorate_client::ClientError,

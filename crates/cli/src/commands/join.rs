@@ -20,8 +20,8 @@ use quorate_server::{Listeners, Origin, ServerConfig};
 use crate::failure::Failure;
 use crate::stderr::note;
 
-/// Adds the node to the cluster if it is not a member yet, and writes its id into the settings. Returns the socket that is bound to the address which the
-/// cluster knows.
+/// Handles `--join`: adds this node to the cluster unless it is a member already, and stores its id in `config`.
+/// After a join, returns the peer socket, which is already bound to the port that was announced to the cluster.
 pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure> {
     let note_file = config.node.data_dir.join(NOTE_FILE);
     let Some(member) = config.cluster.join.clone() else {
@@ -29,7 +29,7 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
         return Ok(Listeners::default());
     };
     if config.joined().map_err(|error| Failure::new(Exit::Error, error.to_string()))?.is_some() {
-        // The node has joined, so the file JOINING is no longer needed. A failure to remove it does no harm.
+        // The join is complete, so remove the marker file `JOINING`. A failure to remove it does no harm.
         let _ = std::fs::remove_file(note_file);
         note("this node is a member of its cluster already: --join has no effect");
         return Ok(Listeners::default());
@@ -42,15 +42,15 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
         Failure::usage(format!("the other nodes cannot connect to {address}"))
             .hint("give the address that they can use with --advertise-peer HOST:PORT, or listen on one with --listen-peer HOST:PORT")
     })?;
-    // The cluster gets a host name as it is, and not the address behind it, because the address may change. Port 0 is replaced by the bound port.
+    // Announce the host name to the cluster unresolved, because its IP address may change. If the port is 0, announce the bound port.
     let told = match config.listen.peer.rsplit_once(':') {
         Some((host, port)) if port != "0" && config.advertise.peer.is_none() => format!("{host}:{port}"),
         Some(_) | None => advertised,
     };
-    // The certificate of a node also works for a client.
+    // The join request uses the node's own certificate as its TLS client certificate.
     let tls = config.certs.as_deref().map(ClientTls::open).transpose()?;
     let client = Client::new(ClientConfig { tls, ..ClientConfig::new(vec![Endpoint::parse(&member)?]) })?;
-    // If the operator gives an id, the node was added before with `cluster add`, and this request changes nothing.
+    // An explicit node id normally means that `cluster add` has already added this node. Then the join request leaves the membership unchanged.
     let named = config
         .dump()
         .into_iter()
@@ -76,7 +76,8 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
     let added = match client.add_member(&add).await {
         Err(error) if error.fate() == Fate::Unknown => found_added(&client, add, error).await?,
         Err(error @ ClientError::Refused { .. }) if add.id.is_none() => {
-            // Remove the new file JOINING. Otherwise the next attempt would take over the id of an existing member with the same address.
+            // The join was refused, so remove the marker file `JOINING` if this run created it.
+            // Otherwise the next run would assume an interrupted join, and adopt the id of an existing member with the same address.
             if asked_before.is_none() {
                 let _ = std::fs::remove_file(&note_file);
             }
@@ -103,7 +104,7 @@ fn refuse_unfinished(config: &mut ServerConfig, note_file: &Path) -> Result<(), 
                 "remove cluster.members from the settings, because the node knows the members from its data; set listen.api and listen.peer instead",
             ));
         }
-        // Without --join this node would begin a new cluster, while the old cluster may already count it as a member.
+        // Refuse to start: without `--join` the node would found a new cluster, although the cluster that it was joining may have added it.
         let what = format!("the data folder {folder} belongs to a node that was joining a cluster");
         return Err(Failure::new(Exit::Error, what).hint(
             "start it with --join and the address of a member, as before, or use another data folder",
@@ -112,7 +113,7 @@ fn refuse_unfinished(config: &mut ServerConfig, note_file: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Binds the address for peers. With port 0 this prefers the port of an earlier attempt, because the cluster may know it.
+/// Binds the socket for peers. For port 0 it first tries the port of an interrupted join, because the cluster may have registered that port.
 fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failure> {
     let port_of = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
     if let Some((host, "0")) = address.rsplit_once(':')
@@ -155,8 +156,8 @@ async fn refusal(client: &Client, peer: &str, error: ClientError) -> Failure {
     }
 }
 
-/// Handles a lost answer: the cluster may have added the node. This looks for a member with the node's address. If there is one, the request is repeated
-/// with its id, and the cluster gives the same answer again.
+/// Recovers from a join request whose answer was lost. Polls the cluster for a member with this node's address.
+/// If one appears, repeats the join request with that member's id to get the answer. Otherwise returns the error `lost`.
 async fn found_added(
     client: &Client,
     mut add: AddMember,
@@ -178,9 +179,10 @@ async fn found_added(
     }
 }
 
-/// The file with the address of the node while the cluster adds it.
+/// The name of the marker file for an unfinished join. The file contains the peer address that the node announced to the cluster.
 const NOTE_FILE: &str = "JOINING";
-/// How long to look for this node among the members after the answer to the join request was lost. The leader's own timeout is shorter.
+/// How long to wait for this node to appear as a member if the answer to its join request was lost.
+/// It exceeds the leader's timeout for that request.
 const LOST_PATIENCE: Duration = Duration::from_secs(12);
 /// The interval between two requests for the members.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);

@@ -104,7 +104,8 @@ pub(crate) fn proof_of(machine: &str, id: &str, record: &HistoryRecord) -> Strin
     }
 }
 
-/// Checks the signature of a record, and that the record shows what was signed. Returns the signer and the public key, or `None` if the record is unsigned.
+/// Verifies the signature of a history record, and checks that the record matches the signed proposal.
+/// Returns the signer's name and public key, or `None` if the record is unsigned.
 fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(String, String)>, &'static str> {
     let Some(proof) = &record.signed else { return Ok(None) };
     let key = from_hex(&proof.public_key).ok_or("the public key is not a key")?;

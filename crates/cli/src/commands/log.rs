@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::output::{Output, number};
 use crate::stderr::{note, warn};
 
-/// A finding in the JSON output.
+/// One item that `log inspect` found in the data folder, for the JSON output.
 #[derive(Serialize)]
 struct FoundJson<'a> {
     file: &'a str,

@@ -61,7 +61,7 @@ pub(crate) fn check(output: &mut Output, arguments: CheckArgs) -> Result<Exit, F
             Err(failure) => {
                 failure.tell();
                 reports.push(CheckReport::unread(path, &failure));
-                // "Usage" wins over other exit codes: it means that the same command can never succeed.
+                // If several files fail, `Exit::Usage` takes priority: it tells scripts that repeating the command cannot help.
                 if unread != Some(Exit::Usage) {
                     unread = Some(failure.exit);
                 }
@@ -131,7 +131,7 @@ pub(crate) async fn apply(context: &mut Context, files: &[PathBuf]) -> Result<Ex
                 let failure = Failure::of_write(error);
                 Failure { what: format!("{}: {}", source.path.display(), failure.what), ..failure }
             })?;
-        // In the format `jsonl` each result is written at once: if a later file is refused, this one stays applied.
+        // With `jsonl`, print each result at once, so that the user sees the applied definitions even if a later file is refused.
         if context.output.format == OutputFormat::Jsonl {
             context.output.value(&applied)?;
         }
@@ -249,7 +249,7 @@ impl DefinitionFile {
         }
         let bytes = fs::read(path).map_err(|error| Failure::file(path, "read", &error))?;
         let checked = quorate_machine::parse_bytes(&bytes, format);
-        // If the file is not UTF-8, the check has reported it, and this text only helps to show the position of the error.
+        // A lossy conversion is enough: `parse_bytes` reports invalid UTF-8, and then the text is only used to display that error.
         let text = String::from_utf8_lossy(&bytes).into_owned();
         Ok(DefinitionFile { path: path.to_owned(), text, format, checked })
     }

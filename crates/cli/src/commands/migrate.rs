@@ -8,7 +8,8 @@ use crate::failure::Failure;
 use crate::output::number;
 use crate::stderr::note;
 
-/// Shows where the instances go, and moves them. It moves none if some of them cannot move.
+/// Runs `migrate`: moves the instances of `machine` to its newest version.
+/// With `dry_run`, or if some instances have no target state in that version, it only prints the plan.
 pub(crate) async fn migrate(context: &mut Context, machine: &str, dry_run: bool) -> Result<Exit, Failure> {
     let plan = match context.client.migration(machine).await {
         Ok(plan) => plan,

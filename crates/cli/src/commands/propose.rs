@@ -24,7 +24,7 @@ pub(crate) async fn propose(context: &mut Context, arguments: ProposeArgs) -> Re
     let traceparent = arguments.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
     let options = WriteOptions { explain: arguments.explain, traceparent, ..options };
     let Target { machine, id } = &target;
-    // A retry of a signed proposal needs the same `--until` to get the same signature, so the retry hint shows it after the key.
+    // For a signed proposal, append `--until` to the idempotency key that the retry hint prints: a retry must sign the same expiry time.
     let (sent, key) = match &arguments.sign {
         None => (context.client.propose(machine, id, &propose, &options).await, key),
         Some(file) => {
@@ -69,7 +69,7 @@ fn new_trace() -> String {
     format!("00-{trace:032x}-{span:016x}-01")
 }
 
-/// The hint for an unknown outcome. Only the same key makes a retry safe.
+/// Builds the hint for a proposal with an unknown outcome: check the instance, or retry with the same idempotency key.
 fn repeat(target: &Target, key: &str) -> String {
     let Target { machine, id } = target;
     format!("look with `quorate get {machine}/{id}`, or {}", Repetition::advice(key))

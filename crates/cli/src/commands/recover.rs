@@ -26,7 +26,7 @@ struct SurveyJson {
     loss: String,
     /// Whether it is certain that the recovery loses no write.
     nothing_lost: bool,
-    /// The reason why a new cluster is refused.
+    /// Why no new cluster can be made from these data folders. `None` if the recovery is possible.
     refused: Option<String>,
 }
 

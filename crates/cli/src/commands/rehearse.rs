@@ -11,7 +11,7 @@ use crate::commands::propose::json_object;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// The id of the instance.
+/// The id of the temporary instance that `check --run` creates.
 const ID: &str = "rehearsal";
 
 /// A row of the output of `check --run`: a step and the instance after it. `state` is `None` if the instance does not exist.
@@ -30,7 +30,7 @@ struct Stage<'a> {
     machine: &'a str,
     index: u64,
     now_ms: u64,
-    /// The caller of the next event.
+    /// The user that sends the next simulated event, such as `ann` in the step `ann: ship`.
     actor: Option<String>,
 }
 
@@ -175,5 +175,6 @@ fn split(steps: &str) -> Vec<&str> {
     all
 }
 
-/// Above this number of output rows, a wait stops firing timeouts. The timeouts of two states could otherwise alternate almost endlessly.
+/// A step that advances the clock (`+30m`) stops firing timeouts when the output has more rows than this.
+/// Without the limit, two states whose timeouts lead to each other could produce almost endless output.
 const ROWS_MAX: usize = 1_000;

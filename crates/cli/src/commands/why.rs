@@ -24,7 +24,7 @@ pub(crate) struct Diagnosis {
     healthy: bool,
     /// The problems of the cluster, the most serious first.
     pub(crate) findings: Vec<Finding>,
-    /// The status of the cluster, from the node that knows most.
+    /// The most complete cluster status among the answers of the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) status: Option<ClusterStatus>,
 }

@@ -43,7 +43,7 @@ const OLD_NODES_WAIT: Duration = Duration::from_secs(2);
 const TOKEN: &str = "quorate-dev";
 /// The environment variable that sets the log level of the nodes.
 const LOG_LEVEL: &str = "QUORATE_LOG__LEVEL";
-/// By default the log shows errors only: the user ends nodes on purpose, and the others log warnings about it.
+/// The default log level of the nodes. Warnings are hidden, because users of `dev` kill nodes on purpose, and the other nodes would warn about it.
 const DEFAULT_LEVEL: &str = "error";
 /// The validity of the certificates in days. `quorate dev` renews them at each start.
 const CERTIFICATE_DAYS: u32 = 365;
@@ -74,7 +74,7 @@ struct NodeJson {
     console: String,
 }
 
-/// Runs `quorate dev` until a signal arrives. With `--tls` it also ends when all nodes have exited, because the console cannot restart them.
+/// Runs `quorate dev` until a signal arrives. With `--tls`, the web console cannot restart nodes, so the command also ends if all nodes have exited.
 pub(crate) async fn dev(output: &mut Output, arguments: &DevArgs) -> Result<Exit, Failure> {
     check_data(arguments)?;
     // Validate the settings from the environment here, so that an error is reported once (not by each node) and before any file is written.
@@ -118,7 +118,7 @@ async fn serve(
     Err(Failure::new(Exit::Error, "no node is left"))
 }
 
-/// Refuses the data folder of a single node, and of a `dev` cluster with another number of nodes, because that is another cluster.
+/// Checks that `quorate dev` can use the data folder. Fails if it belongs to a `quorate server`, or to a `dev` cluster of a different size.
 fn check_data(arguments: &DevArgs) -> Result<(), Failure> {
     let dir = &arguments.data_dir;
     if dir.join("NODE").exists() {
@@ -139,7 +139,7 @@ fn node_dir(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("n{id}"))
 }
 
-/// Finds all ports, writes the settings of the nodes, and starts them. If a port or the folder is in use, no settings are written.
+/// Reserves the ports, writes a settings file for each node, and starts the nodes. Writes no settings if a port or the data folder is in use.
 async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
     // Check that the highest port is in range before the data folder is created.
     port(arguments.api_port, arguments.nodes, 2)?;
@@ -221,7 +221,7 @@ fn write_settings(
         Some(path) => Ok(serde_json::Value::from(path).to_string()),
         None => Err(Failure::usage(format!("{}: the path is not valid UTF-8", path.display()))),
     };
-    // Each node preallocates one log segment at its start, so the segments are smaller here than in a real cluster.
+    // Use small log segments to save disk space, because each node preallocates a whole segment at its start.
     let mut text = format!(
         "# `quorate dev` writes this file at each start.\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
         path(&node_dir(&arguments.data_dir, id))?

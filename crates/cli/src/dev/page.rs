@@ -26,7 +26,7 @@ use crate::dev::process::{DevNode, Order, State};
 
 type Nodes = Arc<Vec<DevNode>>;
 
-/// The state of a node for the page.
+/// The state of a node's process, as it is sent to the web console.
 #[derive(Serialize)]
 struct Told {
     id: u64,
@@ -121,7 +121,8 @@ async fn order(nodes: Shared<Nodes>, Path((id, order)): Path<(u64, Order)>, head
 
 const LISTED: &str = "GET /dev/nodes lists the nodes and their states";
 
-/// Sends the request to the first node that accepts the connection. If that node is killed or paused, the connection ends, and the page asks again.
+/// Forwards an API request of the web console to the first running node that accepts a connection.
+/// If that node is later killed or paused, the connection is closed, so that the browser can retry.
 async fn pass_on(Shared(nodes): Shared<Nodes>, mut request: Request) -> Response {
     *request.version_mut() = Version::HTTP_11;
     let path = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);

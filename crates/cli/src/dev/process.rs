@@ -77,7 +77,7 @@ impl DevNode {
         let _ = self.state.clone().wait_for(|state| *state == State::Ended).await;
     }
 
-    /// Returns when the process does not run: it is paused, or it has ended.
+    /// Waits until the node's process is paused or has exited.
     pub(crate) async fn rests(&self) {
         let mut state = self.state.clone();
         // The wait fails only while the whole program shuts down, so the error is ignored.
@@ -87,7 +87,7 @@ impl DevNode {
     /// Kills, pauses, resumes, starts or stops the process, and waits until that is done.
     pub(crate) async fn order(&self, order: Order) -> Result<(), String> {
         let (answer, done) = oneshot::channel();
-        // The send fails only while the program shuts down. Then `done` fails too and reports it.
+        // Ignore a send error, which occurs only during shutdown: awaiting `done` then fails too, and that error is returned.
         let _ = self.orders.send((order, answer)).await;
         done.await.unwrap_or_else(|_| Err("the cluster stops".to_owned()))
     }
@@ -104,7 +104,7 @@ struct Keeper {
 
 struct Running {
     child: Child,
-    /// Writing a byte shuts the node down gracefully; closing the pipe stops it at once. So no node outlives this program.
+    /// The pipe to the node's stdin. A byte starts a graceful shutdown. If the pipe closes, e.g. because this program dies, the node exits at once.
     stdin: ChildStdin,
     pid: Pid,
 }

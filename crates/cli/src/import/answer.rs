@@ -1,5 +1,5 @@
-//! The requests of an import: the first row of an id creates the instance, then every row proposes. The request id is computed from the file, the
-//! machine and the row. So a request can be repeated until it is answered, and is still applied once.
+//! Builds and sends the requests of an import: one creation for each instance id, and one proposal for each row.
+//! Request ids are derived from the file's content, the machine and the row number, so a retried request is applied only once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::import::row::Row;
 
 /// The pause before a failed call is repeated.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The minimum timeout of a call. Without it, a call shortly before the import gives up would have no time even to connect.
+/// The minimum timeout of a request, so that it has time to connect even if the import's own timeout has almost expired.
 const CALL_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// The state that all requests of an import share: the client, the machine, the session id and the time of the last answer.
@@ -40,12 +40,12 @@ pub(crate) struct Pulse {
 }
 
 impl Session {
-    /// The batch line that creates the instance of a row. The cluster may forget the replies up to the sequence `acknowledged`.
+    /// Builds the request that creates the instance for `row`. `acknowledged`: the sequence number up to which the cluster may drop stored replies.
     pub(crate) fn creation(&self, row: &Row, acknowledged: u64) -> BatchLine {
         self.line(row, 2 * row.number - 1, acknowledged)
     }
 
-    /// The batch line with the proposal of a row. This takes the proposal out of the row.
+    /// Builds the request that proposes `row`. It moves the proposal out of `row.propose`, which is empty afterwards.
     pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> BatchLine {
         let Propose { event, to, data, expect, force: _ } = std::mem::take(&mut row.propose);
         BatchLine { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
@@ -94,7 +94,7 @@ impl Session {
         asked.ok_or_else(|| Failure::new(Exit::Error, "the definition of a machine is never forgotten"))
     }
 
-    /// The highest commit index that the nodes know. Rows with a log index up to this one were imported earlier. 0 if no node answers.
+    /// Returns the highest commit index of all nodes, or 0 if no node answers. The import uses it to recognise replies to an earlier import.
     pub(crate) async fn committed(&self) -> u64 {
         let members = self.client.cluster().await.map(|status| status.members).unwrap_or_default();
         members.iter().map(|member| member.commit).max().unwrap_or_default()
@@ -163,7 +163,7 @@ impl Pulse {
         Pulse { started: Instant::now(), last_answer_ms: AtomicU64::new(0), patience }
     }
 
-    /// The time since the last answer, if it is longer than usual.
+    /// Returns the time since the cluster's last answer, if it is at least two seconds.
     pub(crate) fn stalled(&self) -> Option<Duration> {
         Some(self.since_answer()).filter(|time| *time >= Duration::from_secs(2))
     }
@@ -177,7 +177,7 @@ impl Pulse {
         let time = self.since_answer();
         if time >= self.patience {
             let what = format!("no answer for {} s: {error}", time.as_secs());
-            // This row may have been applied. The next import of the same file does not apply it again.
+            // The last request may have been applied. Repeating the import is still safe, because it uses the same request ids.
             let exit = if error.fate() == Fate::Unknown { Exit::Unknown } else { Exit::Unavailable };
             return Err(Failure::new(exit, what));
         }

@@ -7,11 +7,12 @@ use sha2::{Digest, Sha256};
 /// The maximum number of ids in memory. They take about 64 MiB.
 const IDS_LEN_MAX: usize = 2_000_000;
 
-/// The instance ids that an import has seen. At its size limit the set is cleared, always at the same row of a given file.
-/// The import then sends another creation for a forgotten id, which changes nothing.
+/// The instance ids that an import has seen, so that it sends only one creation for each id.
+/// The set is cleared when it is full; for a given file, that always happens at the same row.
+/// A forgotten id only causes a second creation request, which has no effect.
 #[derive(Debug)]
 pub(crate) struct KnownIds {
-    /// The first half of the SHA-256 of each id. Two ids with the same half are practically impossible.
+    /// The first 128 bits of the SHA-256 hash of each instance id. A collision is practically impossible.
     ids: HashSet<[u8; 16]>,
     len_max: usize,
     forgotten: bool,

@@ -108,6 +108,6 @@ fn waiting(time: Duration) -> String {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    // An invalid template would only change the look of the bar.
+    // If the template of the progress bar is invalid, use the default style instead of failing.
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }

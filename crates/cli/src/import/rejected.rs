@@ -1,7 +1,7 @@
-//! The file of rejected rows, in the order of the imported file: the row number, the line, the cells and the reason.
+//! Writes the rows that the cluster rejected to a CSV file, in input order. Each record has the row number, the line, the cells and the reason.
 //!
-//! A second import of the same file writes the file of rejected rows again. The cluster may have forgotten its answers to the first rows. So their rejections
-//! are copied from the existing file, and the new file replaces it at the end.
+//! A repeated import rewrites this file. The cluster may no longer store its replies to the oldest rows, so their rejections are copied from the old
+//! file. The new file replaces the old file at the end.
 
 use std::fs::File;
 use std::io;
@@ -62,11 +62,11 @@ pub(crate) struct RejectedFile {
     path: PathBuf,
     columns: Vec<String>,
     writer: Option<csv::Writer<File>>,
-    /// Whether `--rejected` was not given. Then the current directory is the fallback if the default path cannot be written.
+    /// Whether the path is the default one (no `--rejected`). If the default path is not writable, the file goes to the current directory.
     is_default: bool,
     /// The file of rejected rows from an earlier import, if there is one.
     known: Option<KnownRows>,
-    /// The paths of the new file of rejected rows and of the earlier import's file that it replaces at the end. `None` if nothing is replaced.
+    /// `(new, old)`: the rejected rows are written to `new`, which is renamed to `old` at the end. `None` if there is no old file to replace.
     replaces: Option<(PathBuf, PathBuf)>,
 }
 
@@ -125,7 +125,8 @@ impl RejectedFile {
         Ok(file)
     }
 
-    /// Writes a rejected row. If the cluster has forgotten the answer, this copies the rejection from the existing file, if it is there.
+    /// Appends a rejected row to the file. If `row.reason` is `None`, the cluster no longer stores its reply to the row.
+    /// Then the row is written only if the previous import's file lists it as rejected.
     pub(crate) fn write(&mut self, row: &RejectedRow) -> Result<(), Failure> {
         let Some((code, detail)) = &row.reason else {
             let known = self.known.as_mut().and_then(|known| known.take(row.number, row.line, &row.cells));
@@ -141,7 +142,7 @@ impl RejectedFile {
         self.record(place.into_iter().chain(cells).chain([*code, detail.as_str()]))
     }
 
-    /// For an import that stopped after `answered` rows: copies the rejections of all later rows from the file of the earlier import.
+    /// Preserves the previous import's rejections when this import stops early: copies those after row number `answered` to the new file.
     pub(crate) fn keep_rest(&mut self, source: &Source, answered: u64) -> Result<(), Failure> {
         if self.writer.is_none() || self.known.is_none() {
             return Ok(());
@@ -158,7 +159,7 @@ impl RejectedFile {
         Ok(())
     }
 
-    /// Writes the buffered rows, and replaces the existing file. Returns the path if there is a file.
+    /// Flushes the file of rejected rows, and lets it replace the previous import's file. Returns its path, or `None` if no file was written.
     pub(crate) fn finish(mut self) -> Result<Option<PathBuf>, Failure> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         let written = writer.flush().and_then(|()| match &self.replaces {

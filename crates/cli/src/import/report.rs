@@ -21,7 +21,8 @@ pub(crate) struct Counts {
     pub(crate) rejected: u64,
     /// The number of rejected rows for each rejection code.
     pub(crate) rejected_by_code: BTreeMap<String, u64>,
-    /// The committed, ignored and rejected rows that an earlier import proposed. The cluster has repeated its answers.
+    /// The number of rows that an earlier import had already proposed, and for which the cluster returned its stored reply.
+    /// These rows are also counted as committed, ignored or rejected.
     pub(crate) answered_before: u64,
     /// Rows that an earlier import proposed and for which the cluster no longer has the answer.
     pub(crate) answered_earlier: u64,

@@ -6,13 +6,13 @@ use serde_json::{Map, Value};
 /// A valid row.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
-    /// The number of the row, from 1. It determines the sequences of the row's requests.
+    /// The number of the row, from 1. The sequence numbers in the row's request ids are derived from it.
     pub(crate) number: u64,
     /// The first line of the row in the file, from 1.
     pub(crate) line: u64,
     /// The id of the instance.
     pub(crate) id: String,
-    /// Whether the instance must still be created before the proposal. The second pass sets this.
+    /// Whether the row's instance must be created before the row is proposed. Set by `Runner`.
     pub(crate) creates: bool,
     /// The event or target state that the row proposes, with its data.
     pub(crate) propose: Propose,
@@ -48,7 +48,7 @@ impl Parts {
         };
         quorate_machine::check_name(name).map_err(|why| format!("`{column}`: {why}"))?;
         let data = (!self.data.is_empty()).then_some(self.data);
-        // JSON escaping turns one byte into at most six. If the data fits even then, it need not be serialized to check its size.
+        // Skip the exact size check if the data fits even in the worst case, in which JSON escaping turns each byte into six.
         let most = |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
         let most = data.iter().flatten().map(most).sum::<Option<usize>>();
         if let Some(data) = &data

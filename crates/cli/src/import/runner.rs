@@ -35,7 +35,7 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 /// The state of the second pass of an import, which proposes the rows.
 pub(crate) struct Runner<'a> {
     session: Arc<Session>,
-    /// The commit index at the start of the import. Rows with a log index up to this one were answered in an earlier import.
+    /// The commit index at the start of this import. A reply with a log index at or below it is a stored reply from an earlier import.
     begun_at: u64,
     inflight_max: usize,
     counts: &'a mut Counts,
@@ -49,7 +49,7 @@ pub(crate) struct Runner<'a> {
     running: JoinSet<Result<AnsweredBatch, Failure>>,
 }
 
-/// Rows, and for each the outcome of its request; see [`Session::answer`].
+/// The rows of an answered batch and their outcomes, in the same order; see [`Session::answer`].
 type AnsweredBatch = (Vec<Row>, Vec<Option<LineOutcome>>);
 
 impl<'a> Runner<'a> {
@@ -102,7 +102,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// All rows up to this number are answered.
+    /// Returns the row number up to which the cluster has answered all rows.
     pub(crate) fn answered(&self) -> u64 {
         self.window.frontier()
     }
@@ -122,8 +122,8 @@ impl<'a> Runner<'a> {
 
     /// Sends the ready rows in batches.
     fn start(&mut self) {
-        // At least two batches can be in flight, so that the cluster works on one while this program prepares the other. A
-        // batch waits for a free slot and grows meanwhile: few large batches cost less than many small ones.
+        // Limit a batch to half of `inflight_max`, so that the cluster can work on one batch while this program prepares the next.
+        // Also limit the number of batches in flight: waiting rows then form a few large batches, which cost less than many small ones.
         let len_max = self.inflight_max.div_ceil(2).min(BATCH_LEN_MAX);
         let acknowledged = self.window.acknowledged();
         while !self.ready.is_empty() && self.running.len() < self.inflight_max.div_ceil(len_max) {
@@ -151,7 +151,7 @@ impl<'a> Runner<'a> {
         let is_refused =
             matches!(&outcome, Some(LineOutcome::Rejected(why)) if why.code != RejectionCode::Exists);
         if std::mem::take(&mut row.creates) && !is_refused {
-            // If an earlier import of the same file created the instance, the cluster repeats its answer.
+            // A repeated import gets the stored reply `Created` again. Count the instance as new only if it was created after this import began.
             match outcome {
                 Some(LineOutcome::Created(created)) if created.index > self.begun_at => {
                     self.counts.created += 1

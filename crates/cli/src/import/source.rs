@@ -54,7 +54,7 @@ struct Metered {
     hash: Sha256,
     bytes: u64,
     last_byte: u8,
-    /// The bytes since the end of the last row.
+    /// The number of bytes read since the end of the last row, to enforce the size limit of a row.
     since_row: Cell<u64>,
 }
 
@@ -72,7 +72,7 @@ struct JsonRow {
 }
 
 impl Source {
-    /// Checks the type and the name of the file, without reading it.
+    /// Checks that `path` is a regular file, and determines its format from the extension. Does not read the file.
     pub(crate) fn open(path: &Path) -> Result<Source, Failure> {
         let metadata = std::fs::metadata(path).map_err(|error| Failure::file(path, "read", &error))?;
         if !metadata.is_file() {
@@ -105,7 +105,7 @@ impl Source {
         let mut csv = csv::ReaderBuilder::new()
             .has_headers(false)
             .flexible(true)
-            // With the line feed alone as the end of a row, the line numbers are also right in CRLF files. `cells` removes the CR.
+            // Use only LF as the row terminator, so that line numbers are also correct in CRLF files. The function `cells` strips the CR.
             .terminator(csv::Terminator::Any(b'\n'))
             .buffer_capacity(BUFFER_BYTES)
             .from_reader(metered);
@@ -247,8 +247,8 @@ fn cells(
     Ok(Some((line, texts)))
 }
 
-/// The first line of the record that was just read: the present line minus the lines of the record. The position that the library gives to a record is
-/// wrong after blank lines.
+/// Returns the number of the line on which `record` starts, by counting back from the reader's current line.
+/// The record's own position from the `csv` crate is not used, because it is wrong after blank lines.
 fn first_line(csv: &csv::Reader<Metered>, record: &csv::ByteRecord) -> u64 {
     let inner = record.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
     let file = csv.get_ref();

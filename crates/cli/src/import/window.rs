@@ -1,20 +1,20 @@
-//! The window of an import: the rows from the first unanswered one to the last one that was read. It limits how far the file is read ahead, restores the
-//! order of the rejected rows, and determines which replies the cluster may forget.
+//! The sliding window of an import: all rows from the oldest unanswered row to the last row read.
+//! It limits the read-ahead, puts rejected rows back into file order, and determines which stored replies the cluster may drop.
 
 use std::collections::VecDeque;
 
-/// The maximum size of the rows in the window, in bytes (see `Row::weight`).
+/// The maximum total size of the rows that an import reads ahead, in bytes (see `Row::weight`).
 const WINDOW_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The maximum number of rows in the window.
 const WINDOW_ROWS_MAX: usize = 24_576;
-/// The cluster keeps the replies of this number of answered rows, so that a second import of the file gives the same counts. Each row has two replies;
-/// those of these rows and of the window must stay below the 262,144 replies that a session keeps.
+/// The number of most recently answered rows whose replies the cluster must keep, so that a repeated import reports the same counts.
+/// A row has up to two replies, so `2 * (KEPT_ROWS + WINDOW_ROWS_MAX)` must stay below a session's limit of 262,144 replies.
 const KEPT_ROWS: u64 = 100_000;
 
 /// The rows of an import from the first unanswered row to the last row that was read. `T` is a row for the file of rejected rows.
 #[derive(Debug)]
 pub(crate) struct Window<T> {
-    /// All rows up to this number are answered.
+    /// The row number up to which the cluster has answered all rows.
     frontier: u64,
     slots: VecDeque<Slot<T>>,
     bytes: usize,
@@ -23,7 +23,7 @@ pub(crate) struct Window<T> {
 #[derive(Debug)]
 struct Slot<T> {
     bytes: usize,
-    /// `None` while the row has no answer. Afterwards the inner option holds the entry for the file of rejected rows, if there is one.
+    /// `None`: the row has no answer yet. `Some(None)`: answered. `Some(Some(_))`: answered, with a record for the file of rejected rows.
     answered: Option<Option<T>>,
 }
 
@@ -43,7 +43,7 @@ impl<T> Window<T> {
         self.slots.push_back(Slot { bytes, answered: None });
     }
 
-    /// A row was answered. Returns the rejected rows that leave the window, in the order of the file.
+    /// Marks row `number` as answered, and removes all answered rows from the front of the window. Returns the rejected ones, in file order.
     pub(crate) fn answer(&mut self, number: u64, left: Option<T>) -> Vec<T> {
         let position =
             number.checked_sub(self.frontier + 1).and_then(|position| usize::try_from(position).ok());
@@ -60,12 +60,12 @@ impl<T> Window<T> {
         told
     }
 
-    /// All rows up to this number are answered.
+    /// Returns the row number up to which the cluster has answered all rows.
     pub(crate) fn frontier(&self) -> u64 {
         self.frontier
     }
 
-    /// The cluster may forget the replies up to this sequence. Each row uses two sequences: for its creation and its proposal.
+    /// Returns the sequence number up to which the cluster may drop its stored replies. Each row uses two numbers: creation and proposal.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.frontier.saturating_sub(KEPT_ROWS) * 2
     }

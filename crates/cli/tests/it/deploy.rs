@@ -93,7 +93,7 @@ fn each_pod_starts_the_node_that_its_secret_names() {
     for id in 1..=set["replicas"].as_i64().expect("a number") {
         let name = format!("quorate-{}", id - 1);
         assert_eq!(text(&named(&pod["volumes"], &name)["secret"]["secretName"]), name);
-        // The secret holds the files of `quorate cert` and the settings.
+        // Imitate the pod's Kubernetes Secret with a folder that contains the node's certificates and `quorate.toml`.
         let secret = format!("{certs}/node-{id}");
         write(Path::new(&secret), "quorate.toml", file("kubernetes/quorate.toml"));
         let here = |value: &Yaml| text(value).replace("$(POD_NAME)", &name).replace(mounted(&name), &secret);

@@ -72,7 +72,7 @@ fn masked(text: &str) -> String {
             if is_entry || is_time || is_hash { "#".to_owned() } else { without_numbers_of_json(word) }
         });
         let mut words = words.collect::<Vec<_>>();
-        // In a row of `quorate recover` the term depends on the number of elections.
+        // Mask the Raft term in the table of `quorate recover`, because the number of elections differs from run to run.
         if let [node, term, last, ..] = &mut words[..]
             && node.starts_with('n')
             && last == "#"
@@ -147,7 +147,7 @@ fn the_page_of_a_lost_quorum_leads_to_a_cluster_that_serves() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(5, dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    // The document assumes that the surviving nodes have all entries.
+    // Wait until all nodes have all log entries, because the output in `docs/lost-quorum.md` assumes that.
     dev.settle();
     dev.end("-INT");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();

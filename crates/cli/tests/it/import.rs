@@ -32,12 +32,12 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
 /// Imports and returns the counts.
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
-    // Regression test: a successful import showed the message that there was no answer (Q18).
+    // Regression test: a successful import wrongly printed a "no answer" message (Q18).
     assert!(!run.stderr.contains("waiting") && !run.stderr.contains("no answer"), "{run:#?}");
     run.check(0, &[]).json()
 }
 
-/// The counts that are the same for every import of a file.
+/// Extracts the counts from an import report that must stay the same when the import is repeated.
 fn figures(report: &Value) -> Value {
     let names = ["rows", "committed", "ignored", "rejected", "rejected_by_code"];
     names
@@ -85,7 +85,7 @@ fn the_sample_gives_its_figures_and_a_second_import_the_same_and_changes_nothing
 
     let second = import(&dev, &file, "incident");
     assert_eq!(figures(&second), figures(&first));
-    // Regression test: a second import reported the ids of the first one as created (Q18).
+    // Regression test: a repeated import counted instances as created, although the first import had created them (Q18).
     assert_eq!([&first["existed"], &second["created"]], [&json!(0), &json!(0)]);
     assert_eq!(second["existed"], first["created"], "{second:#}");
     assert_eq!(
@@ -110,7 +110,7 @@ fn an_import_that_was_cut_off_continues_and_gives_the_same_figures() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("the program runs");
-    // Wait until the import has created some instances. With its timeout of 1 ms it may fail early, if the leader changes.
+    // Wait until the import has created some instances, or has exited: with its timeout of 1 ms, a leader change makes it fail.
     while import_child.try_wait().expect("it can be asked").is_none() {
         let count = dev.run(&["count", "incident", "-o", "json"]).check(0, &[]).json();
         if count["total"].as_u64().is_some_and(|total| total >= 20) {
@@ -216,7 +216,7 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
     ];
     for (name, text, why) in table {
         let file = write(dir.path(), name, text);
-        // There is no listener at this address, so the message shows that the file is checked first.
+        // The endpoint is unreachable on purpose. An error about the file proves that the import checks the file before it connects.
         let run = quorate(&["import", &file, "--machine", "lifecycle", "--endpoint", "127.0.0.1:1"]);
         run.check(1, &[&format!("err:{why}"), &format!("err:{name}")]);
     }
@@ -241,7 +241,7 @@ fn a_dry_run_counts_and_proposes_nothing() {
     dev.run(&["import", &file, "--machine", "lifecicle", "--dry-run"]).check(5, &["err:did you mean"]);
 }
 
-/// Regression test: a second import replaced the file of rejected rows, and lost the rejections that the cluster had forgotten.
+/// Regression test: a repeated import overwrote the file of rejected rows. Rows whose replies the cluster no longer stored were then missing.
 #[test]
 fn the_rejections_that_the_cluster_has_forgotten_stay_in_the_file() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -260,7 +260,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let words =
         ["out:n5", "err:node 5 must understand feature level 4", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
-    // Regression test: if node 5 was added with `cluster add` and then started without `--id`, the hint only said to remove node 5.
+    // Regression test: if a node from `cluster add` is started without `--id`, the hint must suggest `--id`. It used to suggest only a removal.
     let data = dir.path().join("added").to_string_lossy().into_owned();
     let added = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
     for _ in 0..2 {
@@ -335,7 +335,7 @@ fn a_node_that_was_joining_begins_no_cluster_of_its_own() {
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     let arguments = [&["server", "--data-dir", &data], &listens[..]].concat();
     quorate(&arguments).check(1, &["err:was joining a cluster", "err:--join"]);
-    // With `cluster.members` set, `--join` would be refused too. So the hint must say to remove that setting.
+    // `--join` cannot be combined with `cluster.members`. So if that setting is present, the hint must say to remove it.
     let members = ["--set", "cluster.members=1=127.0.0.1:1,2=127.0.0.1:2"];
     quorate(&[&arguments[..], &members].concat()).check(2, &["err:remove cluster.members"]);
 }

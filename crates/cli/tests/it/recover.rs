@@ -156,7 +156,7 @@ fn refused(survivor: &str, new: &str, old: &str) {
     let copied = Command::new("cp").args(["-r", survivor, &copy]).status().expect("cp runs");
     assert!(copied.success(), "the folder was not copied");
     quorate(&["recover", survivor, &copy]).check(1, &["err:two of the folders are of node 1"]);
-    // After a flipped bit in an entry the state of this node is incomplete.
+    // Flip one bit in a log entry. `recover` must then report the data folder as damaged, and fail.
     let segment = format!("{copy}/wal/0000000000000001.seg");
     let mut bytes = std::fs::read(&segment).expect("the segment is there");
     let word = b"lifecycle";

@@ -146,7 +146,7 @@ async fn what_happened_is_told_as_applied_and_not_sent_again() {
     assert_eq!(error.fate(), Fate::Applied, "also after an attempt of unknown fate: {error:?}");
 }
 
-/// Each kind of failure and each error has a fate.
+/// Each `FailureKind` and each `ClientError` must report the correct `Fate`: not accepted, unknown or applied.
 #[test]
 fn every_failure_says_what_the_call_may_have_done() {
     let problem = |fate| Box::new(Problem { fate, ..Problem::new(ProblemCode::Internal, "d", "h") });
@@ -161,7 +161,7 @@ fn every_failure_says_what_the_call_may_have_done() {
     ];
     kinds.extend(all.map(|fate| (FailureKind::Problem(500, problem(fate)), fate)));
     for (kind, expected) in kinds {
-        // This match makes the compiler complain about a new kind until it is in the list above.
+        // A new `FailureKind` variant breaks this match, as a reminder to add the variant to `kinds`.
         match &kind {
             FailureKind::NoListener
             | FailureKind::Unreachable(_)
@@ -326,7 +326,7 @@ async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
     let error = client.propose("m", "a", &Propose::default(), &options).await.expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
     assert_eq!(error.fate(), Fate::Unknown);
-    // The age in each attempt counts from the first attempt, so the second attempt reports a higher age (Q02).
+    // The header `Quorate-Age-Ms` is the time since the first attempt, so it must be higher in the second attempt (Q02).
     let age_ms = |request: &str| {
         let value = request.split("quorate-age-ms: ").nth(1).and_then(|rest| rest.lines().next());
         value.expect("a request with a key tells its age").trim().parse::<u64>().expect("a number")
@@ -334,7 +334,7 @@ async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
     assert!(age_ms(&hung.seen()[0]) < age_ms(&refuses.seen()[0]));
 }
 
-/// Without a request id a second request could be applied too. So the client waits for the first one, and the outcome is unknown.
+/// A write without a request id could be applied twice. So if its endpoint hangs, the client must report "unknown" and not try another endpoint.
 #[tokio::test]
 async fn a_call_that_may_not_be_repeated_is_sent_to_one_endpoint_only() {
     let hung = Fake::start(vec![Deed::Silence]).await;
@@ -443,7 +443,7 @@ fn event(index: u64, id: &str) -> String {
 async fn a_feed_that_breaks_within_an_event_has_it_once() {
     let begin = "retry: 1000\nid: 00000007-4.0\n\n";
     let broken = format!("{begin}{}", event(5, "a"));
-    // Only the empty line after the event is missing.
+    // Cut the stream just before the empty line that would complete the event.
     let broken = broken.strip_suffix('\n').expect("it ends with an empty line");
     let whole = format!("{begin}{}{}", event(5, "a"), event(6, "b"));
     let fake = Fake::start(vec![says(200, broken), says(200, &whole)]).await;
@@ -472,7 +472,7 @@ async fn a_letter_of_an_event_that_arrives_in_two_parts_stays_whole() {
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("é"));
 }
 
-/// Sends two proposals without a key. Returns the fate of the second one if it fails, and the requests.
+/// Sends two proposals without an idempotency key. Returns the `Fate` of the second proposal if it fails, and all requests that the server saw.
 async fn two_calls(deeds: Vec<Deed>, change: fn(&mut ClientConfig)) -> (Option<Fate>, Vec<String>) {
     let fake = Fake::start(deeds).await;
     let mut config = config_of(&[fake.address]);

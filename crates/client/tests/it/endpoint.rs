@@ -39,8 +39,8 @@ fn what_is_no_endpoint_is_refused_with_the_reason() {
     assert!(Endpoint::parse_list(" , ").is_err(), "an empty list is an error");
 }
 
-/// Runs a script with three endpoints. Their breakers open for a second after the first failure. The steps are `a`, `b`, `c` or `-` (the expected choice),
-/// `fail:a`, `prefer:b` and `refuse:b`.
+/// Runs a test script on the endpoints `a`, `b` and `c`. One failure opens an endpoint's circuit breaker.
+/// The step `a` asserts that `a` is chosen next, and `-` that none is. `fail:a`, `prefer:a` and `refuse:a` call the matching method for `a`.
 fn check(script: &str) {
     let policy = BreakerPolicy {
         failures_max: 1,

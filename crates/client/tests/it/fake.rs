@@ -26,7 +26,7 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    /// Starts a server that handles one request for each element of `deeds`, in order. It closes all further connections.
+    /// Starts a fake server. `deeds` scripts its reaction to each request, in order. After the script it closes all new connections.
     pub(crate) async fn start(deeds: Vec<Deed>) -> Fake {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");

@@ -102,7 +102,7 @@ pub(crate) struct Node {
     pub(crate) written: Disk,
     /// Writes that were handed out and not carried out yet.
     pub(crate) writes: VecDeque<Write>,
-    /// Reads from the log that are not answered yet.
+    /// The node's pending requests to read entries from its disk.
     pub(crate) fetches: VecDeque<Fetch>,
     /// The highest index that the node may apply.
     pub(crate) apply_through: Index,
@@ -124,7 +124,7 @@ pub(crate) struct Cluster {
     pub(crate) slow_disks: BTreeSet<NodeId>,
     /// Nodes that apply entries and read their log back only when the test calls the functions for it.
     pub(crate) slow_appliers: BTreeSet<NodeId>,
-    /// How many reads from the log were answered.
+    /// How many requests to read entries from disk were answered.
     pub(crate) fetches_served: usize,
     /// Directed links that lose all messages.
     pub(crate) cuts: BTreeSet<(NodeId, NodeId)>,
@@ -234,14 +234,15 @@ impl Cluster {
         self
     }
 
-    /// Delivers a message to a node and returns all messages that are then under way: its answer, unless a slow disk delays it.
+    /// Discards all messages on the network, delivers `message`, and returns the messages that the receiver sends in response. Responses that wait
+    /// for a slow disk are not included.
     pub(crate) fn ask(&mut self, from: u64, to: u64, term: u64, message: Message) -> Vec<Envelope> {
         self.network.clear();
         self.deliver(Envelope { from: id(from), to: id(to), term: Term(term), message });
         self.sent()
     }
 
-    /// Takes all messages that are under way.
+    /// Removes all undelivered messages from the test network and returns them.
     pub(crate) fn sent(&mut self) -> Vec<Envelope> {
         self.network.drain(..).collect()
     }

@@ -199,7 +199,7 @@ fn a_length_takes_no_memory_before_it_is_checked() {
     assert!(Envelope::decode(&mut bytes.freeze()).is_err());
 }
 
-/// Random changes, truncations, repetitions and random bytes: decoding never panics, and a decoded value encodes to the same bytes.
+/// Corrupts encoded messages at random. Decoding must never panic, and if it succeeds, the result must encode to the same bytes.
 #[test]
 fn no_bytes_at_all_make_the_decoder_panic() {
     let mut chance = Chance::new(1);

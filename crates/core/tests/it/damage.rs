@@ -72,14 +72,14 @@ fn of_4096_patterns_of_damage_2401_recover_and_1695_stay_unavailable() {
     assert_eq!((recovered, unavailable), (2_401, 1_695));
 }
 
-/// For each of three nodes, four bits for the entries that it has lost. Of patterns that differ only in the order of the nodes, one is
-/// returned.
+/// All patterns of damage for three nodes with four entries each. A pattern has one bit mask of damaged entries for each node. Patterns that differ
+/// only in the order of the nodes are returned once.
 fn patterns_up_to_names() -> impl Iterator<Item = [u8; 3]> {
     let pairs = (0..16).flat_map(|one| (one..16).map(move |two| (one, two)));
     pairs.flat_map(|(one, two)| (two..16).map(move |three| [one, two, three]))
 }
 
-/// The number of patterns that differ from this one only in the order of the nodes.
+/// How many distinct damage patterns result from reordering the three nodes of the given pattern, itself included.
 fn alike([one, two, three]: [u8; 3]) -> usize {
     match (one == two, two == three) {
         (true, true) => 1,
@@ -143,8 +143,8 @@ fn nothing_behind_a_hole_is_acknowledged_or_applied_before_it_is_whole() {
         "{sent:?}"
     );
     assert_eq!(cluster.node(3).apply_through, Index(2));
-    // First the peer sends an entry with another id, which must not be taken. Then it sends the right one, and the acknowledgement waits
-    // for the write.
+    // The first repair response has an entry with the wrong id, which the damaged node must ignore. The second has the right entry, which the node
+    // acknowledges only after it is written.
     let give = |term, byte: &'static [u8]| Message::RepairResponse {
         entries: vec![Entry {
             id: EntryId::new(term, 3),
@@ -247,7 +247,8 @@ fn a_lost_state_tells_what_is_committed() {
     );
 }
 
-/// Regression test: the acknowledgement of a node that is behind helped to commit, together with the report of a lost snapshot.
+/// Regression test: when a peer reported a lost snapshot, the leader recomputed the commit index, and wrongly counted the acknowledgement of another
+/// node that ran on an older copy of its data.
 #[test]
 fn a_lost_state_commits_nothing_with_a_node_that_is_behind() {
     let commit = |loss_number| {

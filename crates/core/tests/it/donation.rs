@@ -9,7 +9,7 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::cluster::{Cluster, id};
 
-/// Cuts all links of five nodes except those of node 2, and isolates node 1.
+/// Partitions five nodes: node 1 is isolated, and nodes 3, 4 and 5 reach only node 2.
 fn constrain(cluster: &mut Cluster) {
     cluster.cut(1);
     for (a, b) in [(3, 4), (3, 5), (4, 5)] {
@@ -52,7 +52,8 @@ fn s3_8_what_a_candidate_was_given_is_durable_before_it_asks_again() {
     assert_eq!(cluster.terms(1)[..3], [0, 1, 1]);
 }
 
-/// Node 2 has the only copy of the last entry, but an earlier entry of its log is damaged. Each node needs an entry of the other to lead.
+/// Node 1 lacks the last entry. Node 2 holds it, but cannot lead because an earlier entry is damaged. Node 2 must still donate the last entry, so
+/// that node 1 can win.
 #[test]
 fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1]]).donating();
@@ -78,7 +79,8 @@ fn what_a_voter_no_longer_has_in_memory_is_read_back_for_the_candidate() {
     cluster.check_logs_match();
 }
 
-/// A donation never replaces entries of the candidate, even if the other log is newer: some leader may count the candidate's copy.
+/// Entries that a voter donates never replace entries of the candidate, even if the voter's log is newer. A leader may have counted the candidate's
+/// entries for a commit.
 #[test]
 fn s3_6_1_nothing_is_cut_for_what_a_candidate_is_given() {
     let mut cluster = Cluster::of_terms(&[&[1], &[2, 2], &[2, 2]]).donating();
@@ -145,7 +147,7 @@ fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
         cluster.cut(4);
         cluster.step(1, Input::Change { ticket: 1, change: Change::Remove { node: id(4) } });
         cluster.tick(40);
-        // Add a second change: while the newest membership is not known to be committed, a voter of the previous one may still campaign.
+        // Make a second membership change. With only one, the removed node 4 could still campaign as a voter of the previous membership.
         let learner = Change::Add { node: None, address: "five".to_owned(), voter: false, replaces: None };
         cluster.step(1, Input::Change { ticket: 2, change: learner });
         cluster.tick(10);

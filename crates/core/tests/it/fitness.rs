@@ -1,5 +1,5 @@
-//! Which node should lead (thesis 6.2 and 3.10): a leader that serves badly although followers hear it hands over, and so does a leader of
-//! lower priority. Afterwards it does not take the leadership back at once.
+//! Tests of which node should lead (thesis 6.2 and 3.10). A leader hands over if it is reachable but serves badly, or if another voter has a higher
+//! priority. The old leader does not take the leadership back at once.
 
 use quorate_core::entry::{Entry, HardState, Membership};
 use quorate_core::membership::Change;
@@ -72,8 +72,8 @@ fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_co
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (leaders, term), "and it stays so");
 }
 
-/// Regression test: in one turn a leader learns that its removal is committed and that its disk is slow, and a heartbeat is due. It hands
-/// over to a successor with an equal log and steps down at once, so it must not send the heartbeat.
+/// Regression test: a leader must not send a due heartbeat after it has stepped down in the same turn. Here the leader steps down at once because its
+/// removal is committed, its disk is slow, and a successor is up to date.
 #[test]
 fn s4_2_2_a_leader_that_is_removed_gives_way_and_beats_no_more() {
     let mut cluster = led_by_one();

@@ -106,7 +106,7 @@ fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
     assert_eq!(cluster.raft(3).last(), EntryId::new(3, 12));
 }
 
-/// Regression test: a follower accepted a membership that no valid change leads to, so two nodes could decide alone.
+/// Regression test: a follower accepted a membership that changed the voters without joint consensus, which allows two disjoint quorums.
 #[test]
 fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
     let other = |voters: &[u64]| {
@@ -131,7 +131,8 @@ fn an_answer_that_claims_more_than_was_asked_is_refused() {
     }
 }
 
-/// A repair request that claims a lost snapshot counts only as one acknowledgement, so it cannot commit entries without a quorum.
+/// A hostile node claims in a repair request that its lost snapshot covered uncommitted entries. The leader counts the claim only as one
+/// acknowledgement, and still needs a quorum to commit.
 #[test]
 fn a_forged_repair_request_commits_nothing() {
     let logs: [&[u64]; 5] = [&[1, 2, 2]; 5];

@@ -111,7 +111,7 @@ fn a_follower_commits_no_more_than_the_request_covers() {
     assert_eq!(cluster.raft(3).commit_index(), Index(2));
 }
 
-/// T25 (hashicorp/raft #695): a heartbeat does not compare the logs, so it must not commit entries that were not compared.
+/// T25 (hashicorp/raft #695): a heartbeat has no log consistency check, so it must not commit entries that the follower has not acknowledged.
 #[test]
 fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1, 2, 2, 2, 2]]);
@@ -139,7 +139,8 @@ fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     assert_eq!(cluster.terms(3), cluster.terms(1));
 }
 
-/// A node that leads again receives answers to messages of an older term, when its log was longer. It ignores them and reports no peer as faulty.
+/// A re-elected leader may receive rejections of appends from its earlier term, with indices beyond the end of its current log. It ignores these
+/// rejections, and does not report the sender as faulty.
 #[test]
 fn a_refusal_of_what_an_older_leadership_sent_changes_nothing() {
     let mut cluster = Cluster::new(3);
@@ -176,8 +177,8 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
     assert!(matches!(cluster.node(3).facts.last(), Some(Fact::Ignored { .. })));
 }
 
-/// T27 (etcd/raft, the append ABA race): index 3 is written in term 2, replaced in term 3 and written again. The end of the first write
-/// does not make the new entry durable.
+/// T27 (etcd/raft, the append ABA race): index 3 is written in term 2, replaced in term 3 and written again. The completion of the first write does
+/// not make the new entry durable.
 #[test]
 fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]);
@@ -194,12 +195,12 @@ fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
     let acknowledged: Vec<_> =
         cluster.sent().into_iter().map(|envelope| (envelope.to, envelope.message)).collect();
     let acknowledgement = Message::AppendResponse { matched: Index(3) };
-    // The first acknowledgement goes to the leader of term 2, in term 2, and was true when it was made.
+    // Each leader gets an acknowledgement of index 3. The one for the leader of term 2 is correct too: its entry was on disk at that time.
     assert_eq!(acknowledged, [(id(1), acknowledgement.clone()), (id(2), acknowledgement)]);
 }
 
-/// A node adopts a newer term in the middle of a turn. Its unsent acknowledgements of the older term are dropped, because the write
-/// contains the newer state.
+/// A node adopts a newer term in the middle of a turn. Its unsent acknowledgements of the older term are dropped, because the acknowledged entries
+/// may be replaced before they are written.
 #[test]
 fn a_promise_of_a_term_that_was_left_in_the_same_turn_is_not_made() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]);
@@ -274,8 +275,8 @@ fn a_peer_with_a_slow_disk_is_not_sent_the_same_entries_again() {
     assert_eq!(matched_and_next(&cluster, id(2)), (11, 12));
 }
 
-/// After dropped messages the leader waits for a sign of life before it probes the peer. Otherwise the probe would be dropped and reported
-/// too, without end.
+/// After messages to a peer were dropped, the leader waits for a response from the peer before it probes. Otherwise each dropped probe would trigger
+/// another probe, without end.
 #[test]
 fn a_peer_whose_messages_were_dropped_is_probed_once_it_is_heard() {
     let mut cluster = settled_leader();

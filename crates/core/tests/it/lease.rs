@@ -11,7 +11,7 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::cluster::{Cluster, id, small_config};
 
-/// The length of a follower's promise, and the resulting lease: the clocks may drift by 25 percent, and a millisecond is subtracted.
+/// The length of a follower's lease promise. The leader's lease (`LEASE_MS`) is shorter: it allows for 25 percent clock drift and a 1 ms margin.
 const PROMISE_MS: u64 = 100;
 const LEASE_MS: u64 = 79;
 const DRIFT: u64 = 25;
@@ -74,7 +74,7 @@ fn s6_4_1_a_read_is_answered_at_once_until_the_lease_ends_and_then_by_a_round() 
     assert!(is_leased(&mut cluster, 1_200 + LEASE_MS - 1), "the round of a read brings a lease as well");
 }
 
-/// A slow answer does not show when the peer heard the heartbeat, so the lease is counted from the sending.
+/// The lease starts when the heartbeat is sent, not when the response arrives: the peer's promise may have begun at any time in between.
 #[test]
 fn s6_4_1_the_lease_is_counted_from_the_sending_of_the_round() {
     let mut cluster = led_by_one();
@@ -104,8 +104,8 @@ fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
     assert!(!verdict(u64::MAX, 10));
 }
 
-/// T54, `ReadBeforeOwnCommit`: a leader does not know the newest commit index until it has committed an entry of its own term, even if all
-/// its rounds are answered.
+/// T54, `ReadBeforeOwnCommit`: a leader does not know the newest commit index until it has committed an entry of its own term, so until then it
+/// answers no read, even with a valid lease.
 #[test]
 fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     let mut cluster = led_by_one();
@@ -129,8 +129,8 @@ fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     assert_eq!(cluster.node(2).leased, [(1, cluster.raft(2).commit_index())]);
 }
 
-/// Leader stickiness by the monotonic clock (thesis 4.2.3): neither fast ticks, nor an operator, nor the election timer make a node break
-/// its promise.
+/// A node neither votes nor campaigns until its lease promise ends by the monotonic clock (thesis 4.2.3). This holds even if its election timer fires
+/// early, or an operator requests an election.
 #[test]
 fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_over() {
     for (ms, is_free) in [(1_000 + PROMISE_MS - 1, false), (1_000 + PROMISE_MS, true)] {
@@ -166,7 +166,7 @@ fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_
     }
 }
 
-/// A crashed node has forgotten its promise, but the leader still relies on it.
+/// A restarted node does not vote for the length of a lease promise: the leader may still rely on a promise that the node forgot in the crash.
 #[test]
 fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promised() {
     let mut cluster = led_by_one();
@@ -197,7 +197,7 @@ fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered(
     cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
     assert!(cluster.node(1).facts.contains(&Fact::LeaseGivenUp));
     assert!(!is_leased(&mut cluster, 1_010));
-    // The transfer times out. Until then a `TimeoutNow` follows each heartbeat and cancels the promises, so there is no lease.
+    // There is no lease until the leadership transfer times out: during a transfer, heartbeats ask for no lease promises.
     cluster.tick(9);
     assert!(!is_leased(&mut cluster, 1_010));
     cluster.tick(1);
@@ -235,7 +235,7 @@ fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
     assert_eq!(answers[0].message, Message::VoteResponse { granted: false, wall_ms: 0 });
 }
 
-/// A node without leases keeps no promises, so it gives none. A leader with leases gets no lease from its answers.
+/// A follower with leases turned off gives no promises, so its heartbeat responses do not count for the leader's lease.
 #[test]
 fn s6_4_1_only_answers_that_promise_something_count() {
     for (with, holds) in [(&[1, 2][..], true), (&[1][..], false), (&[2, 3][..], false)] {

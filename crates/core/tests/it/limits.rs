@@ -97,8 +97,9 @@ fn reads_above_reads_len_max_are_refused() {
     assert_eq!(cluster.node(1).reads.len(), 3);
 }
 
-/// The entries in memory may exceed `window_bytes_max`, because only persisted and applied entries are evicted. At about twice that size in committed
-/// entries, the leader refuses proposals, and a follower takes no entries until it has applied some. Meanwhile the two exchange no useless messages.
+/// The entries in memory may exceed `window_bytes_max`, because only persisted and applied entries are evicted. Once committed entries use about
+/// twice that limit, the leader refuses proposals, and a follower takes no entries until it has applied some. Meanwhile leader and follower exchange
+/// no useless messages.
 #[test]
 fn the_window_in_memory_is_bounded() {
     let limit = 10_000;
@@ -173,8 +174,8 @@ fn the_next_deadline_is_the_earliest_moment_at_which_a_timer_fires() {
     assert!(cluster.sent().iter().any(|envelope| matches!(envelope.message, Message::PreVoteRequest { .. })));
 }
 
-/// A leader whose disk hangs on a read must step down. It cannot load the entries that it has yet to apply, and so refuses proposals. Then
-/// there is no write that would reveal the hanging disk.
+/// A leader must step down if a disk read of entries hangs. Watching only writes is not enough: a leader that cannot load entries to apply refuses
+/// proposals, and so writes nothing.
 #[test]
 fn a_leader_whose_disk_owes_a_read_gives_way_after_four_election_timeouts() {
     let gives_way = |answers_every: Option<u64>| {

@@ -32,8 +32,8 @@ fn time_of_entry(cluster: &mut Cluster, own_ms: u64) -> u64 {
     cluster.node(1).written.entries.last().expect("a leader has a no-op").timestamp_ms
 }
 
-/// Checks the timestamp of an entry. All times are offsets from `NOON_MS`: the clocks that the peers have shown, the leader's own clock,
-/// and the expected result.
+/// Checks that a new entry gets the timestamp `expected` if the peers report the clocks `shown` and the leader's clock is `own`. All times are
+/// offsets from `NOON_MS`.
 fn check(shown: &[i64], own: i64, expected: Option<i64>) {
     let at = |by_ms: i64| NOON_MS.saturating_add_signed(by_ms);
     let count = shown.len() as u64 + 1;
@@ -67,13 +67,13 @@ fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
     check(&[year], 5, Some(5));
     check(&[0], year, Some(bound));
     check(&[year, 0, 0], year, Some(bound));
-    // No two clocks agree, so the median is the reference.
+    // All three clocks differ widely, so the timestamp is kept within the allowed skew of the median clock.
     check(&[-year, 3_600_000], year, Some(3_600_000 + bound));
     // A single node has no other clock to compare with, so it uses its own.
     check(&[], year, Some(year));
 }
 
-/// A new leader repeats the timestamp of the entry before, because its own clock may be wrong.
+/// Until a quorum has reported its wall clocks, a new leader does not trust its own, and reuses the timestamp of the previous entry.
 #[test]
 fn time_stands_still_until_a_quorum_has_shown_its_clocks() {
     let mut cluster = led(3);
@@ -168,7 +168,7 @@ fn the_highest_timestamp_stops_no_leader() {
     assert_eq!(time_of_entry(&mut cluster, NOON_MS), u64::MAX);
 }
 
-/// A pause moves the upper limit by its length and no further, so a wrong clock of the leader still has no effect.
+/// The leader is suspended for 20 seconds, and its wall clock is then a year ahead. The next timestamp advances by only 20 seconds.
 #[test]
 fn after_a_pause_a_wrong_clock_gains_only_the_length_of_the_pause() {
     let mut cluster = Cluster::new(3);

@@ -297,7 +297,8 @@ fn s4_1_one_change_at_a_time() {
     assert_eq!(cluster.node(1).ended.last(), Some(&(1, ClusterEnd::Done { node: Some(id(4)) })));
 }
 
-/// The Raft membership bug found in 2015: a leader that has not committed an entry of its own term does not know which membership is committed.
+/// A leader refuses membership changes until it has committed an entry of its own term. Before that, it does not know which membership is committed
+/// (the Raft bug found in 2015).
 #[test]
 fn s4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
     let mut cluster = Cluster::new(3);

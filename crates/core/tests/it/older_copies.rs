@@ -25,7 +25,7 @@ fn restored() -> Cluster {
     cluster
 }
 
-/// A heartbeat to a node that has acknowledged the entry `held` in this term. The nodes of these tests have the seal key 0.
+/// Builds a heartbeat that says that the receiver has acknowledged the entry `held`. Its keyed hash is valid, because all test nodes use the key 0.
 fn heartbeat_naming(commit: u64, held: EntryId) -> Message {
     let (commit, seal) = (Index(commit), seal(0, [held.term.0, 0]));
     Message::Heartbeat { commit, round: 90, asks_promise: false, held, seal, loss: None }
@@ -51,8 +51,7 @@ fn a_restored_voter_catches_up_before_it_votes_again() {
     assert_eq!(cluster.leaders(), [2], "node 3 lacks what node 2 got back");
 }
 
-/// A node that is behind follows the first leader that it hears, even if the others have elected a newer one. So its answers do not prove
-/// that there is no newer leader.
+/// The heartbeat responses of a node that has lost data do not confirm reads: the node may have forgotten that a newer leader exists.
 #[test]
 fn a_voter_that_is_behind_confirms_no_reads() {
     let mut cluster = restored();
@@ -115,8 +114,8 @@ fn a_heartbeat_that_shows_a_loss_commits_nothing() {
     assert_eq!(cluster.raft(2).commit_index(), Index(0));
 }
 
-/// Node 2 replaces an entry of a deposed leader and acknowledges the new one. Then it starts from a copy that holds the old entry, before it has
-/// answered any heartbeat of the new leader. So the leader cannot prove the loss to node 2. Even so, node 2 must not commit the old entry.
+/// Node 2 is restored from a copy that holds an entry of a deposed leader, although it has acknowledged the new leader's entry at that index. The
+/// leader cannot prove this loss, because it has no heartbeat response with the keyed hash of node 2. Even so, node 2 must not commit the old entry.
 #[test]
 fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
@@ -173,8 +172,8 @@ fn a_restored_voter_is_behind_until_the_missing_entries_are_on_its_disk() {
     assert!(!cluster.raft(2).is_behind());
 }
 
-/// An acknowledgement from before a node's data loss arrives after the report of the loss. The leader believes the acknowledgement only
-/// until the next heartbeat response, so the node still catches up.
+/// A node reports a data loss, and then its delayed acknowledgement of the lost entries reaches the leader. The next heartbeat response corrects the
+/// leader's match index, so the node still catches up.
 #[test]
 fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
     let mut cluster = restored();
@@ -185,7 +184,7 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
             cluster.deliver(envelope);
         }
     }
-    // The entries that the leader sends now are lost.
+    // Deliver the outdated acknowledgement. `ask` also discards the entries that the leader has just sent to node 2.
     cluster.ask(2, 1, 1, Message::AppendResponse { matched });
     assert!(cluster.raft(2).is_behind());
     cluster.tick(30);
@@ -193,8 +192,8 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
 }
 
-/// The node answered a heartbeat before it was restored, and the answer arrives after the report of its loss. If the leader believed the
-/// answer, it would count the acknowledgements of the node.
+/// A node reports a data loss, and then its delayed heartbeat response from before the loss reaches the leader. The leader must not conclude that the
+/// node has caught up, and must not count its acknowledgements.
 #[test]
 fn a_late_answer_from_before_the_loss_does_not_end_it() {
     let mut cluster = restored();
@@ -214,8 +213,8 @@ fn a_late_answer_from_before_the_loss_does_not_end_it() {
     assert_eq!(cluster.raft(1).commit_index(), last);
 }
 
-/// Two of three nodes have lost their data folders, and a peer refuses their connections: they must not elect a leader. A node with more
-/// than the bootstrap entry ignores such a refusal, or a hostile member could stop all others.
+/// Two of three nodes have lost their data folders, and a peer refuses their connections: they must not elect a leader. A node that still has its
+/// data ignores a refused connection. Otherwise a hostile member could stop all nodes from voting.
 #[test]
 fn a_node_without_data_that_a_member_disowns_elects_nobody() {
     let mut cluster = Cluster::new(3);
@@ -325,8 +324,8 @@ fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// A node stops being behind only if a heartbeat names its current loss number and an entry that it holds. It also waits for one election
-/// timeout first, because there may be a newer leader that it has not heard yet.
+/// A node that has lost data clears its `behind` flag only if a heartbeat carries the id of its latest loss, and the node holds the entry that the
+/// heartbeat requires. The node also waits one election timeout first, to hear from a possible newer leader.
 #[test]
 fn only_the_answer_to_its_own_loss_ends_it() {
     let mut cluster = Cluster::new(3);
@@ -364,14 +363,14 @@ fn only_the_answer_to_its_own_loss_ends_it() {
     cluster.slow_disks.insert(id(2));
     cluster.ask(1, 2, 1, heartbeat(Some(Loss { number, through: last })));
     assert!(!cluster.raft(2).is_behind());
-    // Q24: the status shows `behind` until the cleared flag is durable, because an operator may then restore the next node.
+    // Q24: the status shows `behind` until the recovery is durable. Operators rely on the status before they restore the next node.
     assert!(cluster.raft(2).status().behind, "after a crash now, the node would be behind again");
     cluster.persist(2, usize::MAX);
     assert!(!cluster.raft(2).status().behind);
 }
 
-/// Regression test: a node voted for itself and learned of its data loss in the same turn. It persisted the unsent vote, although it had
-/// given and forgotten another vote in that term. (Found by the simulator with seeds 1797946500000408 and 1797946500000675.)
+/// Regression test: a node voted for itself and learned of its data loss in the same turn. It still persisted that vote, although the lost data
+/// contained a different vote in the same term. (Found by the simulator with seeds 1797946500000408 and 1797946500000675.)
 #[test]
 fn a_vote_that_was_dropped_with_the_promises_is_not_written() {
     let mut cluster = Cluster::new(3);
@@ -384,8 +383,8 @@ fn a_vote_that_was_dropped_with_the_promises_is_not_written() {
     assert_eq!(after.vote, None);
 }
 
-/// With two voters each commit needs both, so the voter that is behind may vote for the other. Otherwise the cluster could never elect a
-/// leader again.
+/// In a cluster of two, a voter that has lost data may vote for the other voter, or no leader could ever be elected. This is safe: each commit needed
+/// both voters, so the other voter holds all committed entries.
 #[test]
 fn of_two_voters_the_one_that_is_behind_elects_the_other() {
     let mut cluster = Cluster::new(2);

@@ -5,8 +5,8 @@ use quorate_core::entry::Membership;
 use quorate_core::quorum::{PollResult, has_quorum, poll_result, reached};
 use quorate_core::types::{Index, NodeId};
 
-/// Runs `check` for every membership, with the positions of its voters and of its outgoing voters. By symmetry only the sizes and the
-/// overlap matter: voters have the positions 0..incoming, outgoing ones start at `incoming - overlap`.
+/// Runs `check` for each membership of up to five voters and five outgoing voters. Only the sizes of the two sets and their overlap vary, because
+/// node ids do not affect quorums. `check` also gets both sets as node positions (from 0), and the total number of voters.
 fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
     for incoming in 1..=5 {
         for outgoing in 0..=5 {
@@ -26,7 +26,7 @@ fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
     }
 }
 
-/// Runs `check` for all ways to give each of `count` positions one of three values.
+/// Runs `check` for each combination of answers of `count` nodes, where each answer is 0, 1 or 2.
 fn for_each_answer(count: usize, mut check: impl FnMut(&[usize])) {
     let mut answer = vec![0; count];
     loop {
@@ -58,7 +58,7 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
     });
 }
 
-/// A poll is won if the missing answers cannot change the result to "lost", and lost if it can no longer be won.
+/// An election is won if it has a quorum even without the missing votes, and lost if it has no quorum even with all of them.
 #[test]
 fn a_poll_is_decided_when_no_further_answer_can_change_it() {
     for_each_membership(|membership, _, _, count| {

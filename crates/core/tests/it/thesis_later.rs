@@ -77,7 +77,8 @@ fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_anothe
     assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
 }
 
-/// `PreVoteWhileLeaderLives` and 4.2.3: while a node hears a leader, it ignores vote and pre-vote requests, and its term does not rise.
+/// Thesis 4.2.3, planted bug `PreVoteWhileLeaderLives`: while a node hears a leader, it refuses vote and pre-vote requests, and its term does not
+/// rise.
 #[test]
 fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     let mut cluster = Cluster::new(3);
@@ -253,7 +254,7 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     // If n1 has the newest log, it wins. Otherwise n2 or n3 wins, in a term above 9.
     cluster.tick(80);
     assert_eq!(cluster.leaders(), [1]);
-    // n3 is cut off, so that n2 needs n1.
+    // Isolate n3, so that n2 can win only with the vote of n1.
     other.cuts = [(id(3), id(1)), (id(1), id(3)), (id(3), id(2)), (id(2), id(3))].into();
     other.tick(150);
     assert_eq!(other.leaders(), [2]);

@@ -159,7 +159,7 @@ fn s3_10_the_successor_is_told_again_when_the_word_was_lost() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// Reads continue during a transfer. They need a quorum, and so does the successor before it can commit anything that a read could miss.
+/// The leader still answers reads during a transfer. This is safe: once the successor is elected, no quorum confirms a new read of the old leader.
 #[test]
 fn s3_10_reads_are_served_while_the_leadership_is_handed_over() {
     let mut cluster = led_by_one();

@@ -68,7 +68,7 @@ fn an_older_copy_of_the_last_segment_is_missed_after_an_orderly_stop() {
     let (before, disk) = stopped_twice();
     put_back(&disk, &before, LAST_SEGMENT);
     check_refused(&disk, "but CLOSED says that this was durable");
-    // The log alone cannot detect that the whole folder is an older copy.
+    // An older copy of the whole data folder is consistent, so the log opens. Only the peers can detect such a copy.
     let (_, stored) = open(&before, SEGMENT_BYTES).unwrap();
     assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 13), vote(12, 1)));
 }

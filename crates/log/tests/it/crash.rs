@@ -18,7 +18,7 @@ struct State {
     entries: Vec<Entry>,
 }
 
-/// Each state of the log so far, and which of them is known to be durable.
+/// The reference model: the history of the log's states, and the newest state that is known to be durable.
 #[derive(Clone, Debug)]
 struct Model {
     states: Vec<State>,
@@ -66,8 +66,7 @@ impl Model {
         Ok(())
     }
 
-    /// Opens the log and compares it with the model: it must be the durable state or a later one. From then on this
-    /// state is durable.
+    /// Opens the log and asserts that its state is the model's last durable state or a later one. The model then continues from the recovered state.
     fn reopen(&mut self, disk: &SimDisk) -> Result<Log<SimDisk>, LogError> {
         let (log, stored) = open(disk, SEGMENT_BYTES)?;
         let found = State { hard_state: stored.hard_state, entries: stored.tail.clone() };
@@ -81,7 +80,7 @@ impl Model {
     }
 }
 
-/// Changes the state as a follower's write does: votes, appends, conflicts that truncate.
+/// Generates a random write of a follower (vote, append, truncation), applies it to `state`, and returns its hard state and entries.
 fn draw_part(state: &mut State, rng: &mut Rng) -> (Option<HardState>, Vec<Entry>) {
     let hard_state = rng.chance(300).then(|| vote(state.hard_state.term.0 + 1, rng.below(4)));
     state.hard_state = hard_state.unwrap_or(state.hard_state);
@@ -148,8 +147,8 @@ fn a_crash_within_recovery_loses_nothing() {
     }
 }
 
-/// Includes failed syncs, after which pages look written and are not (R59, T78). The process starts again on the same
-/// system, and the log that it recovers must survive the next power failure.
+/// Recovers one log from many failures in a row. After a failed sync, the page cache may hold data that is not on the disk (R59,
+/// T78). If only the process restarts, the log that it recovers must still survive the next power failure.
 #[test]
 fn recovery_goes_on_through_crash_after_crash() {
     for seed in 0..40 {

@@ -1,5 +1,5 @@
-//! Damage is reported, never removed: after a change of its bytes a log either does not open or holds exactly its old
-//! content (T79, T80, T83, T84, R60). Each case of docs/log-format.md is created and must be recognised.
+//! Tests that damage is never hidden: after its bytes were changed, a log either refuses to open or has exactly its old content
+//! (T79, T80, T83, T84, R60). The tests produce each case of damage in docs/log-format.md.
 
 use quorate_core::entry::Entry;
 use quorate_core::stored::Stored;
@@ -131,7 +131,7 @@ fn an_unfinished_batch_at_the_end_is_cut() {
     }
 }
 
-/// Cases D1, D2, D3: a sector that is neither empty nor correct.
+/// Cases D1, D2, D3: a sector of the last batch has wrong bytes but is not empty. A crash cannot cause that, so the log reports damage.
 #[test]
 fn a_damaged_batch_at_the_end_is_not_taken_for_an_unfinished_one() {
     let (start, footer) = last_batch(&sound().0);
@@ -142,7 +142,7 @@ fn a_damaged_batch_at_the_end_is_not_taken_for_an_unfinished_one() {
     check_damage(flip(footer - 1), &segment(3), start as u64 + 840, "not zero");
 }
 
-/// Case D11: an empty sector that a later batch confirms as durable.
+/// Case D11: a batch reads as zeros, although a later batch records that it was synced. The log reports damage, not a torn tail.
 #[test]
 fn a_hole_that_a_later_batch_calls_durable_is_damage() {
     let (disk, _) = sound();

@@ -27,7 +27,7 @@ struct Folder {
     /// Earlier contents of files, including deleted ones.
     older: Vec<(String, Vec<u8>)>,
     truth: Truth,
-    /// Earlier acknowledged states: a disk that ignores syncs may restore one of them after a crash.
+    /// Earlier acknowledged states of the node. After a crash, a disk that ignores syncs may fall back to one of them.
     earlier: Vec<Truth>,
     closed: bool,
 }
@@ -156,7 +156,7 @@ fn damage(files: &mut Files, older: &[(String, Vec<u8>)], way: Damage, rng: &mut
     let name = names[pick(rng, names.len())].clone();
     let bytes = files.get_mut(&name).unwrap();
     let before = bytes.clone();
-    // Most of a small segment is empty. So three of four runs choose only among the written sectors.
+    // Most of a small segment is empty. So in three of four runs, the damage is aimed at the written part of the file.
     let written = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0));
     let sectors = bytes.len().div_ceil(SECTOR);
     let area = if rng.chance(750) { written.map_or(1, |last| last + 1) } else { sectors };
@@ -296,8 +296,8 @@ fn of_a_thousand_damages_to_a_stopped_node_none_loses_anything_silently() {
     two.print("200 pairs of damages");
 }
 
-/// If a node was killed and the disk then loses the very end of its log, no start can notice it. The result must be
-/// exactly a state that the node had before.
+/// If a node was killed and the disk then loses the very end of its log, recovery cannot detect the loss. The recovered log must
+/// then equal an earlier state of the node.
 #[test]
 fn after_a_crash_only_what_the_disk_took_back_at_the_very_end_is_not_found_out() {
     let folders = folders(false);
@@ -307,7 +307,7 @@ fn after_a_crash_only_what_the_disk_took_back_at_the_very_end_is_not_found_out()
     assert!(back > 0 && back * 10 < all, "{back} of {all}");
 }
 
-/// The oracle must be able to fail: it is given folders of logs that truncate, skip or forget entries.
+/// Tests the test oracle itself: it must reject a log that has silently lost or changed entries, or has forgotten a vote.
 #[test]
 fn a_log_that_cuts_forgets_or_goes_back_would_be_found_out() {
     let place = Place::new();

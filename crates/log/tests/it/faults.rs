@@ -14,7 +14,7 @@ fn sim() -> SimDisk {
     SimDisk::new(Rng::new(1))
 }
 
-/// R59, T78: after a failed sync the pages are clean and the next sync succeeds. So the log must not sync again.
+/// R59, T78: after a failed sync, the kernel may mark unwritten pages as clean, and a retry would falsely succeed. So the log must never retry.
 #[test]
 fn a_failed_sync_or_write_poisons_the_log_for_good() {
     for fault in [Fault::SyncError, Fault::WriteError] {
@@ -30,7 +30,7 @@ fn a_failed_sync_or_write_poisons_the_log_for_good() {
     }
 }
 
-/// R58, T30: the sync of each file that a rotation touches can fail, and the log notices each failure.
+/// R58, T30: the switch to a new segment needs several syncs. If any of them fails, the log refuses all further calls.
 #[test]
 fn a_failed_sync_within_a_rotation_poisons_the_log() {
     let mut poisoned = 0;
@@ -78,7 +78,7 @@ fn a_full_disk_is_told_apart_leaves_the_log_as_it_was_and_votes_still_fit() {
         !disk.names().iter().any(|name| name.ends_with(".tmp")),
         "what was taken of the last space is given back"
     );
-    // The refused write has not used up its number. A vote still fits, because each segment reserves space for hard state.
+    // Reuse the write number of the failed write. A vote still fits on the full disk, because each segment reserves space for hard state.
     persist(&mut log, number, Some(vote(2, 2)), &[]).unwrap();
     disk.heal();
     persist(&mut log, number + 1, None, &commands(2, last + 1..=last + 5)).unwrap();
@@ -88,7 +88,7 @@ fn a_full_disk_is_told_apart_leaves_the_log_as_it_was_and_votes_still_fit() {
     assert_eq!((stored.hard_state, stored.last), (vote(2, 2), EntryId::new(2, last + 5)));
 }
 
-/// T27: the log confirms the number of a write, not an index, because an index may be written twice.
+/// T27: `sync` returns the number of the last durable write. A log index would be ambiguous, because a truncated index is written again.
 #[test]
 fn several_writes_become_one_batch_and_the_last_number_is_attested() {
     let disk = sim();
@@ -157,8 +157,7 @@ fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
     }
 }
 
-/// R63: each read names its own offset, so that reader and writer never share a file position. A plan stays valid if
-/// its entries are truncated later.
+/// R63: reads are positional, so a reader and the writer never share a file cursor. A `ReadPlan` still returns its entries after they were truncated.
 #[test]
 fn a_reader_on_another_thread_sees_what_was_planned_while_the_writer_goes_on() {
     let dir = tempfile::tempdir().unwrap();
@@ -241,8 +240,8 @@ fn peers_are_remembered_up_to_a_bound() {
     assert_eq!(identity.known_incarnation(NodeId::new(max)), Some(u128::from(max)));
 }
 
-/// Q23: a read that fails once during a start is reported as a failed read, never as damage: the disk holds everything. The
-/// start also has to look at the segment that an interrupted install left.
+/// Q23: a temporary read error while the log is opened is reported as an I/O error, never as damage. The test includes the read
+/// of a segment that an interrupted snapshot install left behind.
 #[test]
 fn a_failed_read_at_a_start_is_not_called_damage() {
     let disk = sim();

@@ -1,6 +1,5 @@
-//! The files of a data folder, byte for byte, in format 0. From the first release on, the files of each release are
-//! kept here and must be readable. `QUORATE_GOLDEN=update` writes the files again: only for a change of the format
-//! that can be explained.
+//! Golden tests for the exact bytes of a data folder in format version 0. The golden files of each release are kept and must stay
+//! readable. `QUORATE_GOLDEN=update` regenerates the files; use it only for an intended change of the format.
 
 use std::path::PathBuf;
 
@@ -27,7 +26,7 @@ fn golden(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/it/formats/v0").join(name)
 }
 
-/// Writes the folder that the golden files hold.
+/// Writes the sample data folder that is compared with the golden files.
 fn written() -> SimDisk {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();

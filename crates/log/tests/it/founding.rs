@@ -21,8 +21,8 @@ pub(crate) const NEW: ClusterId = ClusterId(*b"the cluster then");
 const OLD: Wanted = Wanted { cluster: CLUSTER, node: NodeId::new(2) };
 const FOUNDER: Wanted = Wanted { cluster: NEW, node: NodeId::new(2) };
 
-/// A folder of node 2 with 60 entries of three terms and a torn tail. With a snapshot of half of them, the beginning
-/// of the log is compacted.
+/// Creates the data folder of node 2, with 60 entries in three terms and a torn tail. If `snapshot` is true, a snapshot covers
+/// the first 30 entries and the log is compacted.
 fn survivor(snapshot: bool) -> SimDisk {
     let disk = SimDisk::new(Rng::new(7));
     let dir = DataDir::open(disk.clone()).unwrap();
@@ -99,7 +99,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         let before: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
         let (source, mut stored) = look(&old).unwrap();
         assert!(stored.last.index.0 >= 60, "what was acknowledged is there");
-        // Q07: a hostile member raised the term of the old cluster. The new cluster must not continue from there.
+        // Q07: simulate a hostile member that raised the term of the old cluster to a huge value. The new cluster must not inherit that term.
         stored.snapshot = stored.snapshot.map(|meta| SnapshotMeta { term: Term(1 << 61), ..meta });
         let new = SimDisk::new(Rng::new(8));
         found(&source, &stored, &new, &founding(&stored)).unwrap();
@@ -248,7 +248,7 @@ fn an_overlay_shows_what_a_disk_would_and_changes_nothing() {
     }
 }
 
-/// Makes one random change or read, and returns the result.
+/// Performs one random file operation on `disk`, and returns its result as text.
 fn change<D: Disk>(disk: &D, rng: &mut Rng) -> String {
     let names = ["a", "wal/b", "wal/c", "wal/d"];
     let name = names[usize::try_from(rng.below(4)).unwrap()];

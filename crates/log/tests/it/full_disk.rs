@@ -31,8 +31,7 @@ fn has_leftovers(disk: &SimDisk) -> bool {
     disk.names().iter().any(|name| name.ends_with(".tmp"))
 }
 
-/// The writes of one turn share a batch. If the disk has no space for the batch, the writes that still fit are
-/// written: a vote among them can be sent.
+/// If the disk has no space for several writes together, the log still stores the first ones, as many as fit. So a vote among them becomes durable.
 #[test]
 fn of_writes_that_find_no_room_together_those_in_front_that_fit_are_written() {
     let disk = sim();
@@ -118,8 +117,8 @@ fn every_segment_keeps_room_for_a_vote() {
     }
 }
 
-/// A follower with a full disk has received a complete snapshot. The first attempt to install it fails at the
-/// operation that `skipped` selects, then a vote is written, then there is space again.
+/// Installs a received snapshot on a disk that is full after `skipped` operations that need space. If the install fails, writes a
+/// vote and repeats the install with enough space.
 fn install_on_a_full_disk(disk: &SimDisk, skipped: u64) -> Result<bool, LogError> {
     let (mut log, _) = open(disk, 4096)?;
     persist(&mut log, 1, Some(vote(1, 1)), &commands(1, 2..=4))?;
@@ -136,7 +135,7 @@ fn install_on_a_full_disk(disk: &SimDisk, skipped: u64) -> Result<bool, LogError
     let first = log.write(&[install(2)]);
     let refused = is_full(&first);
     if refused {
-        // The simulated disk refuses one operation only.
+        // The disk has space again from here on: the injected fault affects only one operation.
         disk.heal();
         persist(&mut log, 3, Some(vote(3, 3)), &[])?;
         let content = Content { hard_state: Some(vote(3, 3)), ..install(4) };
@@ -165,7 +164,7 @@ fn an_install_that_finds_no_room_is_finished_later_and_a_crash_on_the_way_leaves
             let _ = install_on_a_full_disk(&disk, skipped);
             disk.heal();
             disk.crash();
-            // A log whose creation was interrupted is created again. Any other log opens with the state before or after the install.
+            // The log must open with its state from before or after the snapshot install. If the crash interrupted its creation, it is created again.
             let (_, stored) = open(&disk, 4096).unwrap_or_else(|error| panic!("{skipped}, {stop}: {error}"));
             let snapshot = newest(&disk).map(|(last, _)| last);
             assert_eq!(stored.snapshot.map(|meta| meta.last), snapshot, "{skipped}, {stop}");
@@ -180,8 +179,8 @@ fn an_install_that_finds_no_room_is_finished_later_and_a_crash_on_the_way_leaves
     assert!(refusals >= 3, "the segment's file, its space, and the file LOG: {refusals}");
 }
 
-/// Compaction writes the new beginning of the log first. Without space for that it removes no segment, and it may be
-/// repeated. It removes older snapshots first to make space.
+/// On a full disk, compaction cannot record the new beginning of the log. It then removes older snapshots but no segment. A retry
+/// succeeds when there is space.
 #[test]
 fn compaction_without_room_keeps_the_log_whole_and_is_tried_again() {
     let disk = sim();
@@ -205,8 +204,7 @@ fn compaction_without_room_keeps_the_log_whole_and_is_tried_again() {
     assert_eq!(open(&disk, 4096).unwrap().1.last, EntryId::new(1, 27));
 }
 
-/// A snapshot takes the last space and fails, at each point where that can happen. Its file is removed, and the older
-/// files are unchanged.
+/// The disk becomes full at each possible step of writing a snapshot. Each time the incomplete file is removed, and the older files are unchanged.
 #[test]
 fn a_snapshot_that_finds_no_room_leaves_nothing_behind() {
     let (before, last) = (EntryId::new(1, 5), EntryId::new(1, 9));

@@ -30,7 +30,7 @@ pub(crate) fn members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId::new))
 }
 
-/// A unique command of `len` bytes.
+/// Creates an entry with a command of `len` bytes. Its content is derived from `term` and `index`.
 pub(crate) fn command(term: u64, index: u64, len: usize) -> Entry {
     let byte = u8::try_from((term * 31 + index) % 251).expect("below 251");
     let payload = Payload::Command(Bytes::from(vec![byte; len]));
@@ -79,7 +79,7 @@ pub(crate) fn persist<D: Disk>(
     Ok(())
 }
 
-/// Prepares the file of the next segment if the log wants one. The log does not depend on its success.
+/// Prepares the pre-zeroed file for the next segment if the log asks for one. Errors are ignored, because the log also works without the file.
 pub(crate) fn prepare_next_segment(log: &mut Log<SimDisk>) {
     if let Some(len) = log.wants_spare() {
         let spare = Spare::prepare(log.disk(), len).ok();
@@ -96,7 +96,7 @@ pub(crate) fn crash(disk: &SimDisk, way: u64) {
     }
 }
 
-/// A workload writes to a log step by step, and compares each start with its model.
+/// A crash test workload: `step` changes the log and the reference model `M`; `reopen` opens the log and compares it with the model.
 #[derive(Copy, Clone)]
 pub(crate) struct Workload<M> {
     pub(crate) steps: usize,

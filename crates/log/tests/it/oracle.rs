@@ -1,5 +1,5 @@
-//! The rules for a start after any damage: the log serves all acknowledged entries with the correct bytes, or lists
-//! them as lost, or refuses to open. Nothing is lost silently, and no state goes back.
+//! The test oracle for opening a damaged log. The log must return each acknowledged entry unchanged, or list it as lost, or
+//! refuse to open. It must never lose data silently or fall back to an older state.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use quorate_log::{Content, DataDir, Identity, Log, LogError, LogOptions, Wanted}
 
 use crate::kit::{CLUSTER, command, newest, options, state};
 
-/// The acknowledged state.
+/// All data that the node had acknowledged before its files were damaged.
 #[derive(Clone, Debug)]
 pub(crate) struct Truth {
     pub(crate) hard_state: HardState,
@@ -19,7 +19,7 @@ pub(crate) struct Truth {
     pub(crate) entries: Vec<Entry>,
     /// The known peers.
     pub(crate) peers: BTreeMap<u64, u128>,
-    /// The length of the state in a snapshot that ends with this entry.
+    /// A function that returns the expected size of a snapshot's state, given the last entry of the snapshot.
     pub(crate) state_len: fn(EntryId) -> usize,
 }
 
@@ -49,8 +49,8 @@ impl Truth {
         if index == Index(0) { EntryId::ZERO } else { self.entry(index).id }
     }
 
-    /// Starts a node on the files and checks the rules; then repairs the listed entries, writes more, and starts
-    /// again.
+    /// Opens the log on `disk` and compares it with the acknowledged data. If the log reports damage, also repairs the damaged
+    /// entries, appends an entry, and opens and compares the log again.
     pub(crate) fn check<D: Disk + Clone>(&self, disk: &D, segment_bytes: u64) -> Result<Outcome, String> {
         let options = LogOptions { opens_damaged: true, ..options(segment_bytes) };
         let (mut log, stored) = match self.open(disk, &options)? {
@@ -223,12 +223,12 @@ impl Truth {
                 }
                 next = index.plus(wanted.len() as u64);
             }
-            // Begins a read at each damaged entry, and at every seventh intact entry.
+            // Chooses the first index of the next read: advance by one after a damaged entry, and otherwise by up to seven.
             index = if next == index { index.next() } else { Index(next.0.min(index.0 + 7)) };
         }
         Ok(())
     }
 }
 
-/// The incarnation of the damaged folder.
+/// The incarnation (id of a data folder) that the tests with damaged files use.
 pub(crate) const INCARNATION: u128 = 77;

@@ -101,7 +101,7 @@ fn an_entry_whose_record_is_damaged_is_listed_and_all_others_are_served() {
             ("membership 2:10", vec![(2, 10)]),
             ("command 3:11", vec![(3, 11)]),
             ("command 3:16", vec![(3, 16)]),
-            // Damage to these records loses nothing: entry 1:7 was truncated later, and the footer repeats term and vote.
+            // Damage to the next three records loses nothing: entry 1:7 was truncated later, and the batch footer has a copy of term and vote.
             ("command 1:7", vec![]),
             ("hard state t4", vec![]),
             ("hard state t3", vec![]),
@@ -133,7 +133,7 @@ fn a_batch_with_its_start_or_its_footer_damaged_loses_nothing() {
             flip(&disk, &[(file.clone(), at + within)]);
             check(&disk, &truth, &[]);
         }
-        // Start and footer are both damaged: the content of the batch is unknown.
+        // The start record and the footer of the batch are both damaged. So its content is unknown, and the log refuses to open.
         let disk = disk.fork(Rng::new(1));
         flip(&disk, &[(file.clone(), at + 20), (file.clone(), at + len - SECTOR + 20)]);
         assert_eq!(truth.check(&disk, SEGMENT_BYTES), Ok(Outcome::Refused), "{file} {at}");
@@ -153,8 +153,8 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
         bytes[start + sector * SECTOR..][..SECTOR].fill(0);
         disk.plant(&file, &bytes);
         let outcome = truth.check(&disk, SEGMENT_BYTES);
-        // The first two sectors hold entries, which are listed as lost. The third is the footer: its damage is only
-        // reported.
+        // If one of the batch's first two sectors is zeroed, the log lists entries as lost. The third sector is the footer: if it
+        // is zeroed, the log reports damage but loses nothing.
         let wanted = [Outcome::Listed, Outcome::Listed, Outcome::Told][sector];
         assert_eq!(outcome, Ok(wanted), "sector {sector}");
     }
@@ -169,8 +169,8 @@ fn what_stands_behind_the_end_of_a_log_that_was_closed_means_nothing() {
     let (disk, _) = sound(false);
     let bytes = disk.contents(&segment(3)).unwrap();
     let end = (bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1).next_multiple_of(SECTOR);
-    // Without a clean shutdown, a stray byte directly after the end may be a damaged batch, so the log is refused.
-    // Bytes further away are removed like a torn tail.
+    // Without a clean shutdown, a stray byte directly after the last batch could be the rest of a damaged batch, so the log
+    // refuses to open. A stray byte further away is removed like a torn tail.
     for (at, closed, wanted) in [
         (end + 7, true, Outcome::Told),
         (end + 7, false, Outcome::Refused),
@@ -474,8 +474,8 @@ fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
 /// The entries that [`repairing`] damages and repairs.
 const HOLES: [(u64, u64); 4] = [(1, 3), (2, 9), (3, 11), (3, 14)];
 
-/// Repairs a damaged log and closes it, until the disk stops. Also returns how many repairs were confirmed as
-/// durable.
+/// Repairs a damaged log and closes it. The disk fails after `stop_after` operations, if given. Returns the disk and the number
+/// of repaired entries that were synced.
 fn repairing(stop_after: Option<u64>) -> (SimDisk, usize) {
     let (disk, truth) = sound(true);
     let places: Vec<_> =

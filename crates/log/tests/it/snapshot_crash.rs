@@ -20,7 +20,7 @@ pub(crate) struct State {
     pub(crate) entries: Vec<Entry>,
 }
 
-/// Each state of the log so far, which of them is known to be durable, and the committed part.
+/// The reference model: the history of the log's states, the newest state that is known to be durable, and the commit index.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
     pub(crate) states: Vec<State>,
@@ -52,7 +52,7 @@ impl Model {
         }
     }
 
-    /// The log was opened again: the numbers of writes begin again.
+    /// Resets the counter of writes. Call it after the log was opened again.
     pub(crate) fn restart(&mut self) {
         self.number = 0;
     }
@@ -89,7 +89,7 @@ impl Model {
         Ok(())
     }
 
-    /// Takes a snapshot of a durable state.
+    /// Syncs the log, and takes a snapshot at a random entry unless the newest snapshot already covers that entry.
     fn take<D: Disk + Clone>(&mut self, log: &mut Log<D>, rng: &mut Rng) -> Result<(), LogError> {
         self.sync(log)?;
         let entries = &self.last().entries;
@@ -114,7 +114,7 @@ impl Model {
         Ok(())
     }
 
-    /// Receives a snapshot of entries that this log lacks, or holds under other terms.
+    /// Receives and installs a random snapshot that extends beyond the log or conflicts with it.
     fn install<D: Disk + Clone>(&mut self, log: &mut Log<D>, rng: &mut Rng) -> Result<(), LogError> {
         let mut state = self.last().clone();
         let from = self.committed + 1;
@@ -125,7 +125,7 @@ impl Model {
         let hard_state = vote(term, rng.below(4));
         state.entries.truncate(usize::try_from(from - 1).unwrap());
         state.entries.extend((from..=through).map(|index| command(term, index, 0)));
-        // If a crash comes after the snapshot was renamed, the next start completes the install with its term and without a vote.
+        // A crash during the install can lead to one more state: recovery completes the install, takes the snapshot's term and clears the vote.
         assert!(self.states.iter().all(|before| before.hard_state.term.0 < term));
         self.states.push(State { hard_state: vote(term, 0), ..state.clone() });
         state.hard_state = hard_state;
@@ -140,8 +140,7 @@ impl Model {
         self.sync(log)
     }
 
-    /// Opens the log and compares it with the model: it must be the durable state or a later one. From then on this
-    /// state is durable.
+    /// Opens the log and asserts that its state is the model's last durable state or a later one. The model then continues from the recovered state.
     fn reopen(&mut self, disk: &SimDisk) -> Result<Log<SimDisk>, LogError> {
         let (mut log, stored) = open(disk, SEGMENT_BYTES)?;
         let base = usize::try_from(stored.base.index.0).unwrap();
@@ -186,7 +185,7 @@ impl Model {
     }
 }
 
-/// Changes the state as a follower's write does. Committed entries are never truncated.
+/// Generates a random write of a follower, applies it to `state`, and returns its hard state and entries. Never truncates committed entries.
 fn draw_part(state: &mut State, committed: u64, rng: &mut Rng) -> (Option<HardState>, Vec<Entry>) {
     let last = state.entries.last().unwrap().id;
     let cut = rng.chance(250) && last.index.0 > committed;
@@ -283,8 +282,8 @@ fn rounds_of_failing_disks_and_crashes_keep_snapshot_and_log_together() {
             }
             drop(log);
             disk.heal();
-            // In some rounds the power stays on and only the process ends. Then the system still shows names and bytes
-            // that a failed sync did not make durable.
+            // In some rounds only the process ends, without a power failure. Files and data that are not durable then stay
+            // visible in the cache of the operating system.
             if way == 2 || rng.chance(400) {
                 crash(&disk, rng.below(4));
             }

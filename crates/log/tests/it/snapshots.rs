@@ -18,7 +18,7 @@ fn sim() -> SimDisk {
     SimDisk::new(Rng::new(1))
 }
 
-/// A log of some segments with a snapshot that ends with 1:9, all durable.
+/// Creates an intact, durable log of several segments, with a snapshot that ends at term 1, index 9.
 fn sound() -> (SimDisk, Log<SimDisk>) {
     let disk = sim();
     let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
@@ -64,7 +64,7 @@ fn a_state_of_any_length_is_read_as_it_was_written_and_no_piece_exceeds_its_leng
     }
 }
 
-/// Damage is found at the start (the header) or when the state is read, and never reaches the state machine.
+/// A flipped bit is detected when the snapshot is opened or while its state is read. Damaged bytes never reach the state machine.
 #[test]
 fn a_flipped_bit_in_a_snapshot_is_found() {
     let (disk, log) = sound();
@@ -170,8 +170,8 @@ fn a_compacted_log_holds_what_it_must_and_says_that_the_rest_is_gone() {
     );
 }
 
-/// R36: truncated entries were appended again, so a later segment repeats entries of an earlier one. If the log began
-/// with the later segment, it would seem to go back before its own beginning.
+/// R36: entries are truncated and appended again, so a later segment repeats indices of an earlier one. Compaction must not make
+/// the later segment the first one, because recovery would then find entries from before the beginning of the log.
 #[test]
 fn a_log_never_begins_with_a_segment_that_goes_back_behind_it() {
     let disk = sim();

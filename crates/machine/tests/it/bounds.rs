@@ -1,4 +1,4 @@
-//! Limits that protect the memory and the time of a node.
+//! Tests of the limits on the memory and CPU time that commands can use.
 
 use quorate_machine::{Command, Limits, Take};
 
@@ -75,7 +75,7 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     assert_eq!(driver.registry.count("heavy").unwrap().states["Never"], 100);
 }
 
-/// A list that grows with each event would make snapshots and answers too large.
+/// The size of a context is limited. Otherwise a list field that grows with each event would make snapshots and answers too large.
 #[test]
 fn a_context_has_a_limited_size() {
     let mut driver = Driver::new(Limits::default());

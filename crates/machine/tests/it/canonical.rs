@@ -21,7 +21,7 @@ on.noise = "ignore"
 type = "final"
 "#,
     );
-    // The keys of `meta` are in the order of the example in RFC 8785, section 3.2.3.
+    // The keys of `meta` must be sorted by UTF-16 code units, as in the example of RFC 8785, section 3.2.3.
     let expected = concat!(
         r#"{"format":1,"initial":"b","machine":"job","meta":{"\r":6,"1":7,"z":1,""#,
         "\u{80}\":\"\u{7f}\\u0001\\\"\\\\/\\n\",",
@@ -37,7 +37,7 @@ const SHA_256_OF_EXPECTED: &str = "e9fd10a327685503b85ec7b5457ade1b0711f0dd366c9
 
 #[test]
 fn the_built_in_machine_never_changes() {
-    // Logs and snapshots refer to this machine by its name and version alone, so its definition must not change.
+    // Logs and snapshots refer to the built-in machine only by name and version, so its definition must never change.
     let lifecycle = Definition::lifecycle();
     assert_eq!(
         lifecycle.hash().to_string(),
@@ -117,11 +117,11 @@ proptest! {
         let (toml, json) = (of_toml.definition.unwrap(), of_json.definition.unwrap());
         prop_assert_eq!(toml.canonical_json(), json.canonical_json());
         prop_assert_eq!(&toml, &json);
-        // The canonical form of the canonical form is the same text.
+        // Parsing the canonical JSON and writing it again must give the same text.
         let again = Definition::from_canonical_json(toml.canonical_json()).unwrap();
         prop_assert_eq!(again.canonical_json(), toml.canonical_json());
         prop_assert_eq!(&again, toml.as_ref());
-        // Another JSON parser reads the same content.
+        // An independent parser (`serde_json`) must be able to read the canonical JSON.
         let value: serde_json::Value = serde_json::from_str(toml.canonical_json()).unwrap();
         prop_assert_eq!(value["version"].as_u64(), Some(toml.version()));
     }

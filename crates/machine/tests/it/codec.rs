@@ -233,7 +233,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
 }
 
 proptest! {
-    /// Damaged bytes lead to an error or to another value, never to a panic or to the same value.
+    /// Decoding a corrupted command or reply must fail or give a value that differs from the original. It must never panic.
     #[test]
     fn damaged_bytes_are_refused_or_mean_something_else(
         which in any::<prop::sample::Index>(),

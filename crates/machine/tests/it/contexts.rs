@@ -26,7 +26,7 @@ pub(crate) fn create(driver: &mut Driver, id: &str, context: &str) -> String {
     told(&driver.apply(&Command::Create { machine, id, context }))
 }
 
-/// The state and the context of an instance, and the minutes from its last transition to its deadline.
+/// Returns the state and the context of an `order` instance, and the minutes between its last transition and the expiry of its timeout.
 pub(crate) fn look(driver: &Driver, id: &str) -> (String, String, Option<u64>) {
     let instance = driver.registry.instance("order", id).unwrap();
     let context = serde_json::Value::Object(instance.context).to_string();
@@ -190,7 +190,7 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
     ] {
         assert_eq!(take(&mut driver, state, event, condition), expected);
     }
-    // The timeouts of the orders in `Packing` expire before the next `Take` command.
+    // Advance the clock until the orders in the state `Packing` time out. The next `Take` command must not get any of them.
     driver.later_ms += 30 * MINUTE_MS;
     assert_eq!(take(&mut driver, "Packing", "ship", None), "nothing");
     assert_eq!(driver.registry.count("order").unwrap().states["Paid"], 3);
@@ -245,7 +245,7 @@ fn an_instance_is_deleted_in_a_final_state_by_force_or_when_its_time_is_over() {
     assert_eq!(driver.registry.wake_at_ms(), None);
 }
 
-/// At most one order of a customer is packed at a time, and at most two orders wait.
+/// A machine with instance limits: at most two orders in the state `Waiting`, and one order for each customer in `Packing`.
 const LIMITS: &str = r#"
 format = 1
 machine = "shop"

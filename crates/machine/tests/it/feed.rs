@@ -40,7 +40,7 @@ fn read(registry: &Registry, mut place: Place, filter: &EventFilter) -> Vec<Stri
     }
 }
 
-/// The oldest position with `sub` 0 from which the feed can be read.
+/// Returns the oldest position from which the feed can still be read, trying only the first position of each log entry.
 fn start(registry: &Registry) -> Place {
     let exists = |place: &Place| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
     (0..).map(|index| Place { index, sub: 0 }).find(exists).unwrap()
@@ -114,7 +114,7 @@ fn old_events_make_room_and_a_restored_node_has_the_same_ones() {
     assert_eq!(driver.registry.feed_after(older, &everything, 1), Err(QueryError::Gone));
 }
 
-/// A node of an older release could not read a snapshot with a feed.
+/// The feed and hooks are disabled below feature level 4, because a node of an older release could not read a snapshot that contains them.
 #[test]
 fn a_cluster_of_a_lower_level_has_no_feed_and_no_hooks() {
     let mut driver = Driver::new(Limits::default());
@@ -185,7 +185,8 @@ fn a_failed_transaction_takes_no_room_from_other_events() {
     assert_eq!(read(&driver.registry, first, &EventFilter::default()).len(), 1);
 }
 
-/// A log entry can produce several events, and the feed may have evicted only some of them.
+/// One log entry can produce several feed events.
+/// A reader must get `Gone` if its next event was evicted, even if later events of the same log entry remain.
 #[test]
 fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     let mut driver = Driver::new(Limits { feed_bytes_max: 4_000, ..Limits::default() });
@@ -208,7 +209,7 @@ fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     assert_eq!(after(1).unwrap().events[0].place(), Place { sub: 2, ..gone });
 }
 
-/// A snapshot record holds about 64 KiB of events, so a larger feed needs several records.
+/// A snapshot splits the feed into records of about 64 KiB. A feed that spans several records must be restored completely.
 #[test]
 fn a_feed_of_several_records_is_restored() {
     let mut driver = Driver::new(Limits::default());
@@ -225,7 +226,7 @@ fn a_feed_of_several_records_is_restored() {
     assert_eq!((before.len(), before), (151, after));
 }
 
-/// The leader may still report deliveries for a removed hook after a new hook with the same name was added.
+/// A hook is removed, and a new hook gets the same name. A late progress report for the old hook must not advance the new hook.
 #[test]
 fn a_report_about_a_removed_hook_does_not_count_for_a_new_one_with_its_name() {
     let mut driver = Driver::new(Limits::default());

@@ -1,4 +1,4 @@
-//! The effect of a proposal on an instance: examples, and all small machines.
+//! Tests the effect of a proposal on an instance: with examples, and exhaustively for machines with two states and two events.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
@@ -22,7 +22,7 @@ on.end = "End"
 type = "final"
 "#;
 
-/// Proposes to an instance in `state` at revision 7.
+/// Decides the proposal `wish` for an instance in `state` at revision 7, and compares the decision with `expected`.
 fn check(state: &str, wish: &str, expect: (Option<u64>, Option<&str>), expected: &str) {
     let definition = definition(MACHINE);
     let state = definition.state(state).unwrap();
@@ -80,7 +80,7 @@ fn what_the_caller_expected_is_looked_at_first() {
     );
 }
 
-/// All machines with two states and two events. In each state an event is unknown, ignored, or leads to one of the two states.
+/// Tests every possible machine with two states and two events. In each state, an event is unhandled, is ignored, or leads to either state.
 #[test]
 fn every_small_machine_does_what_its_table_says() {
     let (states, events) = (["p", "q"], ["e", "f"]);

@@ -40,7 +40,7 @@ fn play(random: &mut Random) -> bool {
     })
     .to_string();
     if random.below(5) == 0 {
-        // Corrupt the source at a random position.
+        // Corrupt the text of the definition at a random position.
         let places: Vec<usize> = text.char_indices().map(|(at, _)| at).collect();
         let at = places[usize::try_from(random.below(places.len() as u64)).unwrap()];
         text.insert_str(at, random.pick(&["\"", "}", "[", "(", "\\", "é", "0", " && ", "."]));

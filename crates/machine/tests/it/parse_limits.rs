@@ -86,7 +86,7 @@ fn a_long_line_is_cut_around_the_fault_and_control_characters_are_not_shown() {
 
 #[test]
 fn many_wrong_names_among_many_right_ones_are_answered_in_time() {
-    // There are 16,000 wrong targets and 1,000 states. To compare all of them would take minutes.
+    // 16,000 transitions name unknown states. Searching all 1,000 states for a "did you mean" hint for each of them would take minutes.
     let states: String = (0..1_000)
         .map(|state| {
             let on: String = (0..16).map(|event| format!("\"event{event}\": \"x{state}\",")).collect();

@@ -47,7 +47,7 @@ fn line(verb: u8, id: u8, rest: u8) -> String {
     }
 }
 
-/// Compares the counts of the registry with a new count, and checks that the transitions in each history fit together.
+/// Checks the registry's counters by recounting the instances. Also checks that each transition in a history starts where the previous one ended.
 fn check(registry: &Registry) {
     for machine in registry.machines() {
         let name = machine.machine;

@@ -252,7 +252,7 @@ fn history_keeps_who_what_and_when_within_its_bytes() {
         r#""index":2,"term":1,"time_ms":2000,"actor":"ann","data":"{\"a\":1}"}"#
     );
     assert_eq!(json, expected);
-    // The history has 10 bytes, and the next record 14. The limit is 20, so the oldest records are deleted.
+    // The history holds 10 bytes, and the next record adds 14. That exceeds the limit of 20 bytes, so the oldest records are deleted.
     driver.line(r#"propose lifecycle/7 stop data={"a":12345}"#);
     assert_eq!(history(&driver.registry, None, 10), "stop 3 > None, 0 forgotten");
     driver.line("propose lifecycle/7 reset data={\"b\":\"longer-than-all-the-bytes\"}");
@@ -276,7 +276,8 @@ fn instances_are_shown_with_the_events_that_they_handle() {
     assert_eq!(serde_json::to_string(&info).unwrap(), expected);
 }
 
-/// Nodes compare the replies in their session tables. If a reply had the text of a message, two versions of Quorate would have different states.
+/// Replies are stored in the replicated state, which must be identical on all nodes.
+/// So a reply must contain no error message, because the wording may differ between releases.
 #[test]
 fn a_reply_contains_no_text_of_a_message() {
     let mut driver = Driver::new(Limits::default());

@@ -22,7 +22,7 @@ fn public(seed: u8) -> [u8; 32] {
     pair(seed).public_key().as_ref().try_into().unwrap()
 }
 
-/// The proposal of `ann` to start `lifecycle/7`.
+/// Builds the text to sign: the principal `ann` proposes the event `start` to the instance `lifecycle/7`.
 fn start() -> SignedText {
     let data = serde_json::from_str(r#"{"why":"night"}"#).unwrap();
     let expect = Some(Expect { revision: Some(1), state: None });
@@ -83,7 +83,7 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
     let mut driver = cluster();
     let before = bytes_of(&driver.registry);
     let good = sign(&start(), 1);
-    // Each field of the text is changed after it was signed.
+    // Tamper with each field of the signed text in turn. The registry must reject every changed proposal.
     for (from, to) in [
         ("proposal 1", "proposal 2"),
         ("c1", "c2"),
@@ -104,7 +104,7 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
         let refused = told.contains("does not fit the text") || told.starts_with("payload_invalid");
         assert!(refused, "{from} -> {to}: {told}");
     }
-    // Texts that are unchanged since signing, but have the wrong key, cluster, signer, expiry or form.
+    // These proposals were not tampered with, but must be rejected too: their key, cluster, signer, expiry or format is wrong.
     let with = |change: &dyn Fn(&mut SignedText), seed| {
         let mut text = start();
         change(&mut text);

@@ -38,7 +38,7 @@ pub(crate) fn bytes_of(registry: &Registry) -> Vec<u8> {
     bytes
 }
 
-/// The answers to all queries.
+/// Dumps all machines, definitions, counts, instances and histories as text, so that tests can compare two registries.
 fn everything(registry: &Registry) -> String {
     let mut told = format!("{:?}\n", registry.machines());
     for machine in registry.machines() {
@@ -113,7 +113,8 @@ fn what_follows_a_snapshot_in_its_source_stays_unread() {
 
 #[test]
 fn the_form_of_a_snapshot_changes_only_on_purpose() {
-    // A change of the format changes this hash. After the first release it also needs a new version number, and the old format must stay readable.
+    // The hash below detects changes of the snapshot format.
+    // After the first release, a changed format needs a new version number, and the old format must stay readable.
     use sha2::Digest;
     let hash = quorate_machine::Hash(sha2::Sha256::digest(bytes_of(&full().registry)).into());
     assert_eq!(hash.to_string(), "3a009278cb0a760238d8d4c3286d221e1372f873f2e10727b85ee44be3c9da8e");

@@ -131,7 +131,8 @@ fn a_take_that_costs_too_much_does_not_say_that_there_is_nothing() {
     assert!(told(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
 }
 
-/// Regression test: a few hundred large replies evicted the replies that the cluster kept for the retries of all other clients.
+/// Regression test: replies to `Take` contained contexts of any size.
+/// A few hundred large replies filled the cache of replies for retries, and evicted the replies of all other clients.
 #[test]
 fn the_reply_to_a_take_has_no_large_context() {
     let mut driver = plan(&serde_json::json!({ "l": vec![7; 3_000] }).to_string());
@@ -173,7 +174,7 @@ fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
     assert_eq!(migrate(), "2 in version 3, 0 not");
     let n = |driver: &Driver, id: &str| driver.registry.instance("bill", id).unwrap().context["n"].clone();
     assert_eq!((n(&driver, "1"), n(&driver, "2")), (300.into(), 3.into()));
-    // The migration plan (a dry run) also computes the new context, so it finds invalid values.
+    // A dry run of the migration must detect a context value that the new version does not allow.
     driver.define(&version(4, "").replace("max = 500", "max = 299"));
     let plan = driver.registry.migration("bill", 0).unwrap().rows;
     let fault = plan[0].fault.as_deref().unwrap();

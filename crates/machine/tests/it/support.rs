@@ -10,7 +10,7 @@ use quorate_machine::{
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::{Codec, Context, StateMachine};
 
-/// A registry and its log index. Every command and every reply is encoded and decoded.
+/// A test driver that applies commands to a registry. It also encodes and decodes every command and reply, to test their binary form.
 pub(crate) struct Driver {
     pub(crate) registry: Registry,
     pub(crate) index: u64,
@@ -40,10 +40,10 @@ impl Driver {
         through_codec(&self.registry.apply(&context, command))
     }
 
-    /// Wakes the registry as a node does, until nothing is due. Returns how many entries that took.
+    /// Handles all expired timeouts by calling `wake` repeatedly, as a node does. Returns the number of calls; each call uses one log entry.
     pub(crate) fn wakes(&mut self) -> u64 {
         let begin = self.index;
-        // The next entry is a second later.
+        // Compare with the timestamp of the next log entry: the test clock advances by one second for each entry.
         while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + 1_000) {
             let context = self.next_entry();
             self.registry.wake(&context);

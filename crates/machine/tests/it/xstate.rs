@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 const SEQUENCES: u64 = 10_000;
 const STEPS: u64 = 30;
-/// All timeouts are multiples of this time, so that no two of them pass in one step.
+/// The time by which one `wait` step advances the clock. All timeouts are multiples of it, so at most one timeout expires in a step.
 const STEP_MS: u64 = 100;
 
 #[test]
@@ -98,11 +98,12 @@ fn definition(random: &mut Random) -> Value {
     })
 }
 
-/// Up to two transitions with guards, and one without. `has_event`: whether they can read the payload.
+/// Generates random alternative transitions: up to two with a guard, then at most one without.
+/// If `has_event` is true, their expressions may read the event's payload.
 fn alternatives(random: &mut Random, states: u64, has_event: bool) -> Value {
     let mut all = Vec::new();
     let guards = random.below(3);
-    // A timeout always has a transition without a guard.
+    // A definition is valid only if the last transition of each timeout has no guard.
     let free = !has_event || random.below(3) > 0 || guards == 0;
     for place in 0..guards + u64::from(free) {
         let mut transition = json!({ "target": format!("S{}", random.below(states)) });

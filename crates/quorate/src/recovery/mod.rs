@@ -34,7 +34,7 @@ pub use verdict::{Loss, Refusal};
 pub struct Recovered {
     /// The id of the new cluster.
     pub cluster: ClusterId,
-    /// The token from which the id is computed: for [`crate::NodeBuilder::cluster`].
+    /// The token from which the new cluster's id is computed. Pass it to [`crate::NodeBuilder::cluster`] when you start the node.
     pub token: String,
     /// The only member of the new cluster. After a recovery it keeps its old id; after a restore from a backup it is node 1.
     pub node: NodeId,
@@ -83,13 +83,11 @@ pub enum RecoveryError {
 }
 
 impl Survey {
-    /// Creates the new cluster from the best remaining folder, in the new folder `into`. `give_up` must be the id of
-    /// the old cluster: with it the caller confirms the possible loss. A repeated call completes an interrupted one,
-    /// and changes nothing if the work is done.
+    /// Creates a new cluster in the new folder `into`, from the most up-to-date surviving folder. The caller passes the old cluster's id as
+    /// `give_up`, to confirm that writes may be lost. Calling again completes an interrupted recovery, and does not change a finished one.
     ///
-    /// The steps are durable and in this order: the complete new folder under a temporary name, the mark in each old
-    /// folder, the final name. If a crash comes before the first mark, the next call removes the temporary folder. If
-    /// it comes later, the new folder is complete.
+    /// There are three durable steps: (1) write the new folder under a temporary name, (2) mark each old folder as given up, (3) rename the new
+    /// folder to `into`. If a crash occurs before any folder is marked, the next call starts over. Otherwise it continues with step 2.
     ///
     /// # Errors
     /// See [`RecoveryError`]. Old folders are marked only after the new folder is complete.
@@ -150,14 +148,14 @@ impl Survey {
     }
 }
 
-/// The last entry that the new cluster takes over, with its times.
+/// The id, timestamp and uptime of the last entry that the new cluster inherits from the old cluster.
 struct LastEntry {
     id: EntryId,
     timestamp_ms: u64,
     uptime_ms: u64,
 }
 
-/// The beginning of the new cluster: an entry with its members, directly after the last old entry.
+/// Builds the initial data of the new cluster. Its first own entry holds the new membership, and directly follows the old cluster's last entry.
 fn founding(
     mark: &GivenUp,
     before: &LastEntry,
@@ -165,7 +163,7 @@ fn founding(
     beside: &Path,
 ) -> Result<Founding, RecoveryError> {
     let (node, config) = (mark.founder, Config::default());
-    // One term after the last entry, not after the highest known term, which a hostile member may have raised.
+    // Use the last entry's term plus one. The highest known term is unsafe, because a hostile member may have raised it to the maximum.
     let term = before.id.term.next();
     Ok(Founding {
         owner: Wanted { cluster: mark.cluster, node },

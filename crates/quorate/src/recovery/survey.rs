@@ -32,7 +32,7 @@ pub struct Found {
     pub membership: Arc<Membership>,
     /// The timestamp of the last entry.
     pub(super) timestamp_ms: u64,
-    /// The uptime in the header of the last entry, in milliseconds.
+    /// The cluster's uptime (its total time with a leader) as recorded in the last entry, in milliseconds.
     pub(super) uptime_ms: u64,
     /// The cluster that an earlier recovery created from this folder.
     pub given_up: Option<GivenUp>,
@@ -91,8 +91,7 @@ impl Survey {
         self.survivors.iter().filter_map(|survivor| survivor.found.as_ref().ok())
     }
 
-    /// The intact folder with the newest last entry, by term and index. It holds all entries that any of the folders
-    /// had acknowledged.
+    /// Returns the intact folder with the most up-to-date log, compared by the term and then the index of the last entry.
     pub fn best(&self) -> Option<&Found> {
         let whole = self.found().filter(|found| found.damage().is_none());
         whole.max_by_key(|found| (found.last(), std::cmp::Reverse(found.node)))

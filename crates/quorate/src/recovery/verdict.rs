@@ -1,4 +1,4 @@
-//! Decides whether a new cluster may be created from these folders, and what may be lost. These functions are pure.
+//! Pure functions that decide whether a cluster may be recovered from the surviving data folders, and whether acknowledged writes may be lost.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,7 +33,7 @@ pub enum Refusal {
     SameNode(NodeId),
     /// Earlier recoveries created different clusters from these folders.
     GivenUpTwice,
-    /// The data of this node names no members: the node has received nothing yet.
+    /// The data folder of the given node holds no membership, because the node never received any data from the cluster.
     NoMembers(NodeId),
     /// The folders are sufficient to elect a leader: no recovery is needed.
     QuorumIsHere {
@@ -124,8 +124,8 @@ impl Survey {
     }
 }
 
-/// Refuses a recovery if a folder has no members or is a duplicate, or if a node can still be elected: a quorum of its newest membership has logs
-/// that are not newer than its own. During a membership change, the nodes may know different memberships.
+/// Refuses a recovery if a folder holds no membership, if two folders belong to the same node, or if the surviving nodes can still elect a leader.
+/// Each candidate is checked against its own newest membership, because the nodes may disagree during a membership change.
 fn check_voices(voices: &[Voice]) -> Result<(), Refusal> {
     for (place, voice) in voices.iter().enumerate() {
         if voice.membership.voters.is_empty() {
@@ -145,9 +145,8 @@ fn check_voices(voices: &[Voice]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Each acknowledged write was on the disks of a quorum. If the missing voters are not a quorum, at least one node of
-/// that quorum is here, and the best log holds the write (thesis 3.6.3). This is checked for each membership that one
-/// of the folders has as its newest.
+/// Decides whether a recovery may lose acknowledged writes. Each such write was stored on a quorum. So if the missing voters are not a quorum, a
+/// surviving node has the write, and so does the most up-to-date surviving log (thesis 3.6.3). The newest membership of every folder is checked.
 fn loss_of(voices: &[Voice]) -> Loss {
     let here: BTreeSet<NodeId> = voices.iter().filter(|voice| voice.whole).map(|voice| voice.node).collect();
     let mut missing = BTreeSet::new();
@@ -239,14 +238,15 @@ mod tests {
         ids.iter().copied().map(NodeId::new).collect()
     }
 
-    /// A node with its last entry and its known voters: the new and the old set.
+    /// Describes a surviving node for a test: its last entry, the voters that it knows, and the outgoing voters of a joint membership.
     fn voice(node: u64, last: (u64, u64), voters: &[u64], outgoing: &[u64]) -> Voice {
         let membership =
             Membership { voters: set(voters), voters_outgoing: set(outgoing), ..Membership::default() };
         Voice { node: NodeId::new(node), last: EntryId::new(last.0, last.1), membership, whole: true }
     }
 
-    /// Checks which leader can be elected (0 for none), and which missing voters may have had writes of their own.
+    /// Asserts that the surviving nodes can elect `leader` (0 for none). `missing` is the expected list of lost voters if
+    /// acknowledged writes may be lost, and empty otherwise.
     fn check(voices: &[Voice], leader: u64, missing: &[u64]) {
         let found = match check_voices(voices) {
             Err(Refusal::QuorumIsHere { leader, .. }) => leader.get(),
@@ -267,7 +267,7 @@ mod tests {
         check(&[voice(1, (1, 5), &three, &[])], 0, &[2, 3]);
         check(&[voice(1, (1, 5), &three, &[]), voice(3, (1, 4), &three, &[])], 1, &[]);
         check(&[voice(2, (1, 5), &[2], &[])], 2, &[]);
-        // The data of a learner or of a removed node elects no leader, and one voter of three is not enough.
+        // No leader can be elected: node 4 is not a voter, and node 1 is only one voter of three.
         check(&[voice(4, (1, 9), &three, &[]), voice(1, (1, 8), &three, &[])], 0, &[2, 3]);
     }
 
@@ -283,13 +283,13 @@ mod tests {
         let joint = |node, last| voice(node, last, &[1, 4, 5], &[1, 2, 3]);
         check(&[joint(1, (3, 9)), joint(4, (3, 9))], 0, &[]);
         check(&[joint(1, (3, 9)), joint(4, (3, 9)), joint(2, (3, 9))], 1, &[]);
-        // Only the node with the newest log knows the change. The two others still use the old members.
+        // Only node 1 has the membership change in its log. Nodes 2 and 3 still use the old membership, in which they are a quorum.
         check(
             &[joint(1, (3, 9)), voice(2, (3, 8), &[1, 2, 3], &[]), voice(3, (3, 8), &[1, 2, 3], &[])],
             2,
             &[],
         );
-        // Most voters of both sets are missing.
+        // A majority of the old voters and a majority of the new voters are missing.
         check(&[joint(1, (3, 9))], 0, &[2, 3, 4, 5]);
     }
 

@@ -1,8 +1,8 @@
 //! An attacker with the identity of a member or of an unknown node: its messages, and its links to the nodes. The tests of this crate attack nodes
 //! within their own process, those of `e2e` attack `quorate server`.
 //!
-//! Some lies are left out because Raft cannot detect them, see docs/adr/0023: votes, acknowledgements, and claims of a leader or a voter about
-//! its log.
+//! The attacker sends no forgeries that Raft cannot detect (docs/adr/0023): false votes, false acknowledgements, and false
+//! claims of a leader or a voter about its own log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -337,7 +337,7 @@ pub(crate) fn shown_to(incarnation: u128, peer: NodeId) -> u128 {
     u128::from_le_bytes(hash[..16].try_into().expect("a hash has 32 bytes"))
 }
 
-/// How many hundredths of a second of processor time the thread of this name has used. The process is `self` or a number.
+/// Returns the CPU time that the thread named `thread` has used, in hundredths of a second. `process` is a process id or `"self"`.
 #[cfg(target_os = "linux")]
 pub(crate) fn processor_ticks(process: &str, thread: &str) -> u64 {
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).expect("this is Linux").flatten();

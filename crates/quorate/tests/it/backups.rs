@@ -93,7 +93,7 @@ async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
     let error = loop {
         backup().await.expect("the snapshot is intact");
         flip_last_byte(&cluster.folder(1).join("snapshot"));
-        // If the node has appended an entry meanwhile, the backup uses a new, intact snapshot, and the loop tries again.
+        // If the node has appended an entry meanwhile, the backup takes a new, intact snapshot and succeeds. The test then damages that snapshot too.
         if let Err(error) = backup().await {
             break error;
         }

@@ -46,8 +46,8 @@ pub(crate) struct Cluster {
     host: Ipv4Addr,
     dir: tempfile::TempDir,
     pub(crate) members: Vec<(u64, String)>,
-    /// Bound sockets of nodes that were not started yet, so that no other process takes their ports. The ports of
-    /// stopped nodes stay free because no other cluster uses this address.
+    /// Bound sockets that reserve the ports of nodes that have not started yet. A stopped node needs no reservation, because
+    /// each test cluster has its own loopback IP address.
     listeners: Vec<Option<TcpListener>>,
     /// The settings of nodes that are started from now on.
     pub(crate) config: Config,
@@ -65,8 +65,8 @@ impl Cluster {
         let address = |listener: &TcpListener| listener.local_addr().expect("bound").to_string();
         let members = (1..).zip(listeners.iter().map(address)).collect();
         let dir = tempfile::tempdir().expect("a temporary folder");
-        // Every node reserves a segment at once. The timeouts are the defaults: with shorter ones a busy machine
-        // would change leaders.
+        // Use small log segments, because each node preallocates one at its start. Keep the default timeouts: shorter ones
+        // would cause elections on a busy machine.
         let config = Config { segment_bytes: 4 << 20, ..Config::default() };
         Cluster { host, dir, members, listeners: listeners.into_iter().map(Some).collect(), config }
     }

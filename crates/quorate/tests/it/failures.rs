@@ -153,8 +153,7 @@ async fn a_port_in_use_and_a_folder_that_cannot_be_made_are_told_apart() {
     assert!(matches!(no_folder, Err(StartError::Data { source: LogError::NotWritable { .. }, .. })));
 }
 
-/// Reads run on the applier's thread. If they are slow, new ones are refused, and batches still have their space in
-/// the queue.
+/// Reads share the applier's queue with committed entries. When slow reads pile up, new reads are refused, so that the entries still fit.
 #[tokio::test(flavor = "multi_thread")]
 async fn more_slow_reads_than_a_node_takes_are_refused_and_do_not_stop_it() {
     let mut cluster = Cluster::new(1);
@@ -167,7 +166,7 @@ async fn more_slow_reads_than_a_node_takes_are_refused_and_do_not_stop_it() {
         let held_up = move |_: &Words| begin.send(()).is_ok() && released.recv().is_err();
         slow.read(held_up).await
     });
-    // Wait until the slow read blocks the applier: reads that ran before it would not be delayed.
+    // Wait until the slow read blocks the applier thread, so that all following reads queue up behind it.
     bounded(begun).await.expect("it is read");
     let mut reads = Vec::new();
     for _ in 0..80 {
@@ -243,7 +242,7 @@ async fn a_reply_that_does_not_decode_is_told_as_applied() {
     assert_eq!(error.fate(), Fate::Applied, "{error}");
 }
 
-/// The name of the entry to skip in the error of a node that panicked in `apply`.
+/// Extracts the argument for `skip_entry` from the error message of a node that panicked in `apply`.
 fn entry_to_skip(cause: &NodeError) -> String {
     let text = cause.to_string();
     let name = text.split_once("skip_entry(\"").and_then(|(_, rest)| rest.split_once('"'));

@@ -1,7 +1,7 @@
 //! Q07, Q09: an attacker has the identity of a member and sends messages of every kind with boundary values and
 //! random changes.
 //!
-//! `QUORATE_HOSTILE_SECONDS` sets the duration (3), `QUORATE_HOSTILE_SEED` the seed.
+//! `QUORATE_HOSTILE_SECONDS` sets the duration (default: 3), and `QUORATE_HOSTILE_SEED` the random seed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -114,7 +114,7 @@ async fn what_peers_send_is_decoded_beside_the_loop() {
     let body = Bytes::from(vec![7; 4 << 20]);
     bounded(async {
         while processor_ticks("self", "n77 links") < 20 {
-            // A frame of an unknown kind closes the connection after it was read and checked.
+            // Send a large frame of an unknown kind. The node reads and checks the whole frame before it closes the connection.
             let _ = hostile.links[0].1[0].try_send(Frame { kind: 200, body: body.clone() });
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -139,7 +139,7 @@ async fn a_node_joins_although_somebody_has_used_its_id() {
     };
     let mut stranger = Hostile::new(&cluster.members, identity);
     for _ in 0..6 {
-        // Two connections to each of three nodes.
+        // Wait for the attacker's six connections: two to each of the three nodes.
         bounded(stranger.inbox.recv()).await.expect("it connects");
     }
     let fourth = join(&mut cluster, &nodes, true, None).await;
@@ -191,6 +191,6 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
     impostor.end().await;
 }
 
-/// How much the memory may grow during the attack, in MiB. It covers the waiting and the partly read frames of the attacker's two connections
-/// to each of two nodes.
+/// How much the process memory may grow during the attack, in MiB. The limit allows for the frames that the nodes buffer for
+/// the attacker's four connections.
 const MEMORY_MIB: u64 = 512;

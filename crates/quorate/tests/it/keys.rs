@@ -8,7 +8,7 @@ use quorate::{Context, Fate, Proposal, ProposeError, RequestId, Snapshot, StateM
 
 use crate::cluster::{Cluster, bounded};
 
-/// Counts its commands. A command chooses the length of its reply, so that a few commands fill the table of keys.
+/// A state machine that counts commands. Each command sets the length of its reply, so a few large replies can fill the table of idempotency keys.
 struct Talkative(u64);
 
 impl StateMachine for Talkative {
@@ -38,8 +38,8 @@ fn keyed(key: &str, reply_bytes: u64, age: Duration) -> Proposal<u64> {
     Proposal { request_id, age, ..Proposal::new(reply_bytes) }
 }
 
-/// Q02, Q03: the client retries a request whose answer was evicted. It must not be applied again, and its fate is
-/// unknown: after "not accepted" the client would send it with another key.
+/// Q02, Q03: a client retries a request whose answer was evicted from the table of idempotency keys. The request must not be applied again. The error
+/// must report an unknown outcome, because "not accepted" would make the client resend the request with a new key.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     let cluster = Cluster::new(0);

@@ -24,8 +24,7 @@ async fn reads_on_every_node_are_answered_by_the_lease() {
     let nodes = cluster.start_all().await;
     let leader = &nodes[leader(&nodes).await];
     bounded(leader.wait(|status| status.lease_ms > 0)).await.expect("the node runs");
-    // On a busy machine the lease may end because heartbeats are late, and the read needs a round. So the test tries
-    // more than one read.
+    // Repeat until ten reads have used the lease. On a busy machine, late heartbeats can let the lease expire, and a read then asks a quorum instead.
     let mut written = 0;
     while counted(leader, "quorate_reads_by_lease") < 10 {
         written = bounded(leader.propose("word".into())).await.expect("a leader is there");
@@ -46,7 +45,7 @@ async fn reads_on_every_node_are_answered_by_the_lease() {
 async fn without_leases_every_read_takes_a_round() {
     let mut cluster = Cluster::new(3);
     let nodes = cluster.start_all().await;
-    // The metrics are published a moment later.
+    // Keep reading until a metric counts a read, because nodes publish their metrics with a delay.
     while nodes.iter().all(|node| counted(node, "quorate_reads_by_round") == 0) {
         for node in &nodes {
             bounded(node.read(|words: &Words| words.0.len())).await.expect("a leader is there");

@@ -105,7 +105,7 @@ async fn a_cluster_of_one_grows_to_three_and_shrinks_to_another_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
     let mut cluster = Cluster::new(3);
-    // The test compares terms, so no pause of a busy machine may cause an election.
+    // Use a long election timeout. The test compares terms, and would fail if a pause on a busy machine caused an election.
     cluster.config.election_timeout = Duration::from_secs(4);
     let mut nodes = cluster.start_all().await;
     let dead = (leader(&nodes).await + 1) % 3;

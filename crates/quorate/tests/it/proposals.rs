@@ -70,7 +70,7 @@ async fn a_command_may_be_as_large_as_the_configuration_says() {
     );
 }
 
-/// While too many bytes wait for the loop, callers are refused at once. Refused commands take no space.
+/// While the inbox is at its byte limit, new proposals are refused at once. Refused proposals do not count against the limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inbox_full_of_bytes_refuses_at_once_and_forgets_nothing_that_it_took() {
     let mut cluster = Cluster::new(1);
@@ -190,8 +190,7 @@ async fn cluster_status_tells_what_was_reached_and_why_the_rest_was_not() {
     assert_eq!(reached, [true, true, false], "{partial:?}");
 }
 
-/// A stale read needs no leader and no quorum. It returns its position in the log and the time since the last
-/// contact.
+/// A stale read needs no leader and no quorum. It also returns the last applied entry, and how long ago the node heard from a leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_read_answers_alone_and_says_how_old_it_may_be() {
     let mut cluster = Cluster::new(3);

@@ -21,8 +21,9 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Prepares three nodes. The first leads and alone has the last 20 writes. The second is stopped, and its folder was replaced by an older copy (taken
-/// while it ran, if `running`). The third was stopped before the writes. Returns the cluster, the first node and the three ids.
+/// Prepares three nodes, of which only the first, the leader, has the last 20 writes. The second is stopped, and its folder
+/// is replaced by an older copy. If `running` is set, that copy was taken while the node ran. The third was stopped before
+/// the writes. Returns the cluster, the leader and the three node ids.
 async fn restored(running: bool) -> (Cluster, Node<Words>, [u64; 3]) {
     let mut cluster = Cluster::new(3);
     let mut nodes = cluster.start_all().await;
@@ -79,8 +80,8 @@ async fn a_node_with_a_copy_that_was_taken_while_it_ran_catches_up_and_nothing_i
     catches_up(true).await;
 }
 
-/// The leader stops before the restored node can catch up. The third node knows a newer start of the restored node
-/// and tells it. The two elect no leader until the first node is back.
+/// The leader stops before a node that was restored from an old copy can catch up. The restored node learns from the third
+/// node that its data is outdated. Both lack acknowledged writes, so they must elect no leader until the old leader returns.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_only_node_that_has_the_writes_nobody_leads() {
     let (mut cluster, first, [one, two, three]) = restored(false).await;
@@ -96,7 +97,7 @@ async fn without_the_only_node_that_has_the_writes_nobody_leads() {
     bounded(second.wait(|status| !status.behind)).await.expect("the node runs");
 }
 
-/// Two processes run on copies of one folder: the process with the newest start continues, and the other stops with `Superseded`.
+/// Two nodes run on copies of one data folder. The node that started later continues, and the other stops with `Superseded`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_older_of_two_processes_on_copies_stops() {
     let mut cluster = Cluster::new(3);

@@ -19,7 +19,7 @@ pub(crate) fn small(cluster: &mut Cluster) {
     };
 }
 
-/// Proposes `count` words, numbered from `from`, up to 50 at a time.
+/// Proposes `count` text commands, numbered starting at `from`. Up to 50 proposals run concurrently.
 pub(crate) async fn propose(node: &Node<Words>, from: usize, count: usize) {
     for first in (from..from + count).step_by(50) {
         let words = (first..(first + 50).min(from + count)).map(|n| format!("word {n} {}", "x".repeat(200)));

@@ -62,7 +62,7 @@ impl StateMachine for Tally {
     }
 }
 
-/// An amount of `TIMER + at_ms` sets the timer of [`Tally`].
+/// The command `TIMER + at_ms` makes the test state machine [`Tally`] set its timer to `at_ms`.
 pub(crate) const TIMER: u64 = 1 << 48;
 /// The amount that makes [`Tally`] panic.
 pub(crate) const PANIC: u64 = 666;
@@ -242,8 +242,8 @@ impl<const BINARY: usize> StateMachine for Worded<BINARY> {
     }
 }
 
-/// Applies refused commands: one with a session, the same again, one with a key, and one without either. Returns the state hash, the snapshot and
-/// the answers.
+/// Applies four commands that fail to decode: one in a session, its retry, one with a request key, and one without a request id. Returns the state
+/// hash, the snapshot and the answers.
 fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<Outcome>) {
     let mut applier = Applier::new(Worded::<BINARY>, Level::FIRST, SessionLimits::default());
     let open = CommandEnvelope {

@@ -9,7 +9,7 @@ use quorate_replica::session::SessionLimits;
 
 use crate::harness::{Cluster, Faults};
 
-/// Runs a cluster for each seed. Each event in `met` must happen at least once; otherwise the test would prove nothing.
+/// Runs a cluster for each seed. `met` names the situations that the test must cover; each must occur in at least one run.
 fn check(seeds: std::ops::Range<u64>, faults: &Faults, load_percent: u64, met: &[&'static str]) {
     let mut counts = std::collections::BTreeMap::new();
     for seed in seeds {
@@ -184,8 +184,8 @@ fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
     }
 }
 
-/// R67, T49: the entries of an old leader are replaced. The next leader answers their callers, under the same request ids and before their
-/// timeout.
+/// R67, T49: a new leader overwrites the uncommitted entries of the old leader. Their proposals are retried with the same request ids, and are
+/// answered before they time out.
 #[test]
 fn proposals_whose_entries_were_replaced_are_made_again() {
     for seed in 0..5 {

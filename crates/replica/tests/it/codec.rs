@@ -1,5 +1,5 @@
-//! The encodings of messages and commands. Decoding returns the encoded value. Invalid bytes never cause a panic, nor more memory than their own
-//! length justifies.
+//! Tests of the encodings of messages and commands. A round trip returns the original value. Invalid input never causes a panic, or an allocation
+//! that is out of proportion to the input's length.
 
 use bytes::Bytes;
 use quorate_core::level::Level;
@@ -208,7 +208,8 @@ fn every_message_comes_back() {
     }
 }
 
-/// Nodes of two versions form a cluster during an upgrade. A round trip does not notice a change of both the encoder and the decoder.
+/// Pins the encoded bytes with a checksum, because two releases must understand each other during an upgrade. A round-trip test would still pass if
+/// the encoder and the decoder changed together.
 #[test]
 fn the_bytes_of_messages_never_change() {
     let frames = messages().into_iter().map(|message| peer_codec::encode(&message));
@@ -267,7 +268,7 @@ fn a_field_above_its_limit_is_not_written() {
     }
 }
 
-/// No memory is allocated for a count before its items have arrived: 2^32 answers in eight bytes are refused.
+/// An eight-byte message that claims to hold up to 2^32 - 1 items is refused, without allocating memory for the items.
 #[test]
 fn a_count_above_the_bytes_is_refused_before_memory_is_taken() {
     for kind in [2, 3] {

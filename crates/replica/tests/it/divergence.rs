@@ -12,7 +12,7 @@ fn heard(from: u64, index: u64, hash: u64) -> Input {
     Input::Received { from: NodeId::new(from), message: PeerMessage::StateMarks { marks } }
 }
 
-/// A leader of `voters` voters that has applied the entries up to its second state mark, and the marks that it sent to a peer.
+/// Returns the leader of a cluster with `voters` voters, and the first two state marks (state hashes at an index) that it has sent to node 2.
 fn leader_with_two_marks(voters: u64) -> (Solo, Vec<StateMark>) {
     let mut solo = Solo::leader_of(voters, |_| {});
     for n in 0..2 * STATE_MARK_EVERY {
@@ -62,7 +62,7 @@ fn who_differs_from_a_quorum_that_agrees_is_outvoted() {
     );
 }
 
-/// If a message shows two differences, the one with a quorum is reported.
+/// If one message reveals differing state hashes at two indices, the node reports the index at which a quorum agrees against this node.
 #[test]
 fn a_verdict_is_told_before_other_differences() {
     let (mut solo, _) = leader_with_two_marks(3);
@@ -84,7 +84,7 @@ fn notes_of_other_indices_and_of_strangers_are_compared_with_nothing() {
     check(3, &[(2, 192, false), (3, 192, false), (9, 64, false), (8, 64, false), (7, 64, false)], &[]);
 }
 
-/// State marks of peers that are ahead are kept until this node reaches their index. Marks that are very far ahead do not evict them.
+/// A node keeps the state marks of faster peers until it reaches their index. A flood of marks for much later indices does not evict the kept marks.
 #[test]
 fn a_node_that_is_behind_is_compared_when_it_gets_there() {
     let (mut solo, _) = leader_with_two_marks(3);

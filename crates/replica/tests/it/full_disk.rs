@@ -90,8 +90,8 @@ fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
     assert!(effects.iter().any(forwards), "it goes to the leader");
 }
 
-/// Regression test: if a write finds the disk full, a later write that installs a snapshot is refused too. The log must not be compacted then,
-/// because no snapshot covers it. Found by the simulator (seed 1795420000000238), with two hundred waiting writes.
+/// Regression test: the log was compacted up to a snapshot whose installation had failed. The installation failed because an earlier queued write
+/// found the disk full. Found by the simulator (seed 1795420000000238), with two hundred queued writes.
 #[test]
 fn a_full_disk_cuts_nothing_behind_a_snapshot_that_is_not_installed() {
     let mut node = Node::new();
@@ -106,7 +106,7 @@ fn a_full_disk_cuts_nothing_behind_a_snapshot_that_is_not_installed() {
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Compact { .. })), "{effects:?}");
 }
 
-/// Without a leader, proposals wait. But a node with a full disk will not become the leader, so it refuses proposals that were never sent.
+/// Proposals normally wait until a leader is known. If the disk becomes full meanwhile, the node refuses the proposals that it has not sent yet.
 #[test]
 fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     let mut node = Node::new();

@@ -27,8 +27,8 @@ use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
 use crate::chance::Chance;
 
-/// A state machine that keeps the order of all commands, and replies with the position of each. Commands are different numbers, so it panics if
-/// one is applied twice.
+/// A test state machine that appends each command to a list and replies with the command's position. Each command is a unique number, so the state
+/// machine can detect a command that is applied twice, and panics then.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) order: Vec<u64>,
@@ -100,7 +100,7 @@ pub(crate) struct Node {
     log: Vec<Entry>,
     /// Writes that are not durable yet, each with the time at which it becomes durable.
     writes: VecDeque<(u64, Write)>,
-    /// The work of the applier, each with the time at which it is done.
+    /// The queued jobs of the applier, each with the simulated time at which it finishes.
     applies: VecDeque<(u64, Work)>,
     pub(crate) inputs: Vec<Input>,
     /// The node has crashed and restarts at this time.
@@ -118,11 +118,11 @@ pub(crate) struct Clients {
     next_ticket: u64,
     next_command: u64,
     open: BTreeMap<Ticket, Asked>,
-    /// The highest position in the `Ledger` that any caller has seen in an answer.
+    /// The highest position in the list of applied commands (`Ledger`) that any caller has seen in an answer.
     told: u64,
-    /// For each answered command, its position in the `Ledger` according to the answer.
+    /// For each answered command: its reply, which is its position in the list of applied commands (`Ledger`).
     places: BTreeMap<u64, u64>,
-    /// Commands that were refused with the promise that they are never applied.
+    /// Commands that must never be applied, because their callers were told that they were not accepted.
     never: BTreeSet<u64>,
     /// Commands with a key and an unknown outcome. They are proposed again.
     again: Vec<u64>,
@@ -132,7 +132,7 @@ pub(crate) struct Clients {
 #[derive(Debug)]
 struct Asked {
     node: NodeId,
-    /// The highest position in the `Ledger` that any caller had seen when this call was made.
+    /// The highest position in the list of applied commands (`Ledger`) that any caller had seen when this call began.
     floor: u64,
     what: Ask,
 }
@@ -353,7 +353,7 @@ impl Cluster {
         }
     }
 
-    /// One turn of a node: finished writes and batches, messages, one drain.
+    /// Runs one turn of node `at`: completes its due writes and batches, feeds it a tick and its queued inputs, and carries out the effects.
     fn turn(&mut self, at: usize) {
         let now_ms = self.now_ms;
         if self.nodes[at].down_until.is_some() {
@@ -528,8 +528,8 @@ impl Clients {
         }
     }
 
-    /// Checks the answer to a proposal: each call is answered once, a command without a key gets a `Ledger` position above all positions known at the
-    /// time of the call, and a repeated command gets the same position.
+    /// Checks the answer to a proposal. The reply is the command's position in the list of applied commands. Each call must be answered only once. A
+    /// command without a key must come after all positions that callers had seen before the call. A retry must get the same position again.
     fn on_answer(&mut self, ticket: Ticket, outcome: Outcome) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
         let Ask::Add { command, keyed } = asked.what else { panic!("a read is not answered as a proposal") };
@@ -565,7 +565,7 @@ impl Clients {
             | ProposeError::Stopped { .. } => panic!("{error}"),
         }
         match (unknown, keyed) {
-            // The refusal concerns only this attempt. An earlier one with the same key may have been applied.
+            // Always retry a command with a request key: even if this attempt was refused, an earlier attempt may have been applied.
             (_, true) => self.again.push(command),
             (false, false) => assert!(self.never.insert(command)),
             (true, false) => {}

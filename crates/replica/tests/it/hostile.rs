@@ -19,7 +19,8 @@ fn refused(solo: &mut Solo, message: &PeerMessage) {
     assert_eq!(solo.ignored.len(), told + 1, "{message:?}");
 }
 
-/// Regression test: one forwarded command could raise the feature level above that of all binaries. Every node then stopped, at every start.
+/// Regression test: a peer could forward a command that raised the feature level higher than any node understood. Every node then stopped, and
+/// stopped again after each restart.
 #[test]
 fn a_forwarded_command_passes_the_checks_of_a_callers() {
     let mut solo = Solo::leader_of(3, |_| {});
@@ -76,7 +77,8 @@ fn only_the_node_that_was_asked_answers_a_proposal() {
     assert_eq!(solo.outcomes(), [(1, Ok(5))]);
 }
 
-/// An unknown node id may belong to a new member that is not in this node's log yet. Its messages are accepted only while no leader is known.
+/// A node ignores messages from an unknown node while it knows a leader. Without a leader, it accepts them: the sender may be a new member whose
+/// membership entry this node has not received yet.
 #[test]
 fn a_node_that_the_log_does_not_name_is_heard_only_where_nobody_leads() {
     let stranger = NodeId::new(9);

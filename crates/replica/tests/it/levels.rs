@@ -61,7 +61,7 @@ fn command() -> CommandEnvelope {
     CommandEnvelope::default()
 }
 
-/// An applier with the highest level `level_max` that was given these commands in one batch. A caller waits for each.
+/// Creates an applier that understands feature levels up to `level_max`, and applies `commands` in one batch, each with a waiting caller.
 fn after(level_max: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, Applied) {
     let mut applier = Applier::new(Release(level_max.machine), level_max, SessionLimits::default());
     let bootstrap = Payload::Membership(Membership::of_voters([NodeId::new(1)]).into());
@@ -81,7 +81,7 @@ fn after(level_max: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, A
     (applier, applied)
 }
 
-/// The levels in the answers.
+/// Decodes the feature level from the reply to each command. `None` for an answer without a level.
 fn levels(applied: &Applied) -> Vec<Option<u64>> {
     let level = |reply: &Bytes| reply[..].try_into().map(u64::from_le_bytes).ok();
     applied.answers.iter().map(|answer| answer.outcome.as_ref().ok().and_then(level)).collect()

@@ -35,8 +35,8 @@ fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
     assert!(!solo.replica.raft().is_behind() && solo.starts.is_empty());
 }
 
-/// The peer's second refusal arrives after the node has caught up with the leader. If that refusal marked the node as behind again, the cycle could
-/// repeat for ever, and the peer would never accept the node.
+/// A peer refuses a node that runs on an older copy of its data folder. The node catches up with the leader, and is then refused again. Now it must
+/// raise its start number. If it only began to catch up again, the peer might never accept it.
 #[test]
 fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
     let mut solo = Solo::follower(|_| {});

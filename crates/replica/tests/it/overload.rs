@@ -14,7 +14,7 @@ use quorate_replica::replica::Replica;
 
 use crate::solo::{ME, PEER, Solo, answer, heartbeat, key, propose, raft};
 
-/// A proposal that the leader refuses as overloaded is answered in the same turn, and leaves nothing behind.
+/// An overloaded leader refuses a local proposal in the same turn, and does not keep the proposal as pending.
 #[test]
 fn a_leader_without_room_refuses_its_own_callers_at_once() {
     let stored = Stored::bootstrap(Membership::of_voters([ME]));
@@ -44,7 +44,7 @@ fn a_leader_without_room_refuses_its_own_callers_at_once() {
     assert_eq!(refused.len() + pending_len, 20, "those that got a place in the log wait for it");
 }
 
-/// While the leader is overloaded, other nodes refuse new proposals at once. Waiting proposals would only fill the queue until others are refused.
+/// After the leader has answered `Overloaded`, a follower refuses new proposals at once for a short time, instead of filling its queue with them.
 #[test]
 fn a_leader_without_room_is_passed_on_to_callers_at_once() {
     let mut solo = Solo::follower(|config| config.retry_pause_ticks = 20);

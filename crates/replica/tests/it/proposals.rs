@@ -78,7 +78,7 @@ fn a_proposal_waits_for_a_leader_and_goes_to_it_once_it_is_known() {
     assert_eq!(solo.outcomes(), []);
 }
 
-/// R32, R67: after each refusal the same bytes are sent again, with the same request id.
+/// R32, R67: each time that the leader refuses a forwarded proposal, the follower sends it again unchanged, with the same request id.
 #[test]
 fn a_proposal_is_sent_again_as_it_was_until_it_is_answered() {
     let mut solo = Solo::follower(|_| {});
@@ -106,7 +106,7 @@ fn a_proposal_is_sent_again_as_it_was_until_it_is_answered() {
     solo.turn(vec![answer(PEER, first.1, ForwardAnswer::NotLeader)]);
     solo.tick(40);
     assert_eq!(solo.forwarded(), []);
-    // A late answer of the earlier leader is valid.
+    // The previous leader sends the proposal's reply late. The follower still accepts the reply.
     solo.turn(vec![answer(PEER, first.1, answered(5))]);
     assert_eq!(solo.outcomes(), [(1, Ok(5))]);
     assert_eq!(solo.replica.status().metrics.forwards_sent, 6);
@@ -164,7 +164,8 @@ fn proposals_of_a_turn_travel_in_messages_of_bounded_size() {
     assert_eq!(sizes, [3, 3, 1], "seventeen bytes each: a message is closed once it reaches its bound");
 }
 
-/// The node opens its own session before it sends the first proposal without a request id. Sequences and acknowledgements rise.
+/// The node opens its own session before it sends the first proposal without a request id. Each proposal then gets the next sequence of that session,
+/// and acknowledges the replies before the oldest unanswered proposal.
 #[test]
 fn proposals_without_a_request_id_get_one_of_the_nodes_session() {
     let mut solo = Solo::follower(|_| {});
@@ -203,7 +204,7 @@ fn who_does_not_lead_says_so_to_those_who_forward() {
     assert_eq!(solo.replica.status().forwarded_len, 0);
 }
 
-/// A leader that loses the leadership tells its peers at once about their proposals that are not committed.
+/// A leader that loses the leadership at once answers `NotLeader` to all uncommitted proposals that peers have forwarded to it.
 #[test]
 fn who_forwarded_is_told_at_once_that_the_leadership_is_lost() {
     let mut solo = Solo::new(3, |_| {});
@@ -268,11 +269,11 @@ fn a_proposal_that_waits_at_this_leader_gets_no_second_place_in_its_log() {
     assert_eq!(replied(&mut solo), [], "and is answered once it is applied");
     solo.apply();
     assert_eq!(replied(&mut solo), [Ticket(8)]);
-    // The answer may be lost. Then the next copy is appended too, and the session table returns the first answer.
+    // If the answer is lost, the peer forwards the proposal again. The leader appends it again, and the session table returns the first answer.
     solo.turn(vec![forward(8)]);
     solo.apply();
     assert_eq!(replied(&mut solo), [Ticket(8)]);
-    // Two tickets mean two callers, even with the same request id.
+    // Forwarded proposals with different tickets each get an answer, even if they have the same request id.
     solo.turn(vec![forward(9), forward(10)]);
     solo.apply();
     assert_eq!(replied(&mut solo), [Ticket(9), Ticket(10)]);

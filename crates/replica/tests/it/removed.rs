@@ -14,7 +14,7 @@ use quorate_replica::replica::Replica;
 
 use crate::solo::{ME, key, propose};
 
-/// Runs a turn. Returns the refusals.
+/// Runs one turn of the replica. Returns, as text, the errors of proposals and reads and the results of cluster requests.
 fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
     replica.begin_turn(Now { monotonic_us: 1_000, wall_ms: 1 });
     inputs.into_iter().for_each(|input| replica.step(input));

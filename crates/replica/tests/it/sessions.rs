@@ -86,7 +86,7 @@ impl Script {
         applied.answers.remove(0).outcome
     }
 
-    /// Applies these commands, each at a time and with its expected answer. The sum must be `sum` in the end.
+    /// Runs `script`, whose steps are (time, command, expected answer). At the end, the applied amounts must add up to `sum`.
     fn check(limits: SessionLimits, sum: u64, script: &[(u64, Ask, Outcome)]) -> Script {
         let mut run = Script::new(limits);
         for (step, (at_ms, ask, expected)) in script.iter().enumerate() {
@@ -248,7 +248,7 @@ fn a_session_that_was_forgotten_is_not_opened_again() {
             (0, Open(3), opened()),
             (0, Open(1), forgotten()),
             (0, Open(2), forgotten()),
-            // The number of remembered ids is bounded. The oldest one is dropped.
+            // The list of closed session ids is full, so the oldest id (session 1) is dropped, and that session can be opened again.
             (0, Open(4), opened()),
             (0, Open(2), forgotten()),
             (0, Open(3), forgotten()),
@@ -276,7 +276,7 @@ fn the_lowest_reply_goes_when_a_session_keeps_too_many() {
     );
 }
 
-/// Q04: a client that never acknowledges loses its own replies; the sessions of others stay as they are.
+/// Q04: if a client never acknowledges its replies, they are evicted at the byte limits. The replies of other clients are kept.
 #[test]
 fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     let one = 104;
@@ -293,7 +293,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(2, 1, 0, 1), ok(2)),
             (0, Add(2, 2, 0, 1), ok(3)),
             (0, Add(2, 3, 0, 1), ok(4)),
-            // The limit for all sessions is exceeded twice. Each time the largest session loses replies.
+            // The next two commands exceed the byte limit of one session, then that of all sessions. Each time, session 2 loses a reply.
             (0, Add(2, 4, 0, 1), ok(5)),
             (0, Add(3, 1, 0, 1), ok(6)),
             (0, Add(1, 1, 0, 1), ok(1)),
@@ -307,7 +307,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     );
 }
 
-/// Q02, `ForgottenKeyApplied`: a client that still tries a request whose answer was evicted must not have it applied again.
+/// Q02, planted bug `ForgottenKeyApplied`: if a client retries a request after its stored answer was evicted, the request is not applied again.
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
     let one = 106;
@@ -326,11 +326,11 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // The new key "d" is refused: a copy may have been sent up to `KEY_DELAY_MS` ago, and a key of that time was evicted.
+                // The new key "d" is refused: the evicted key "a" is only `KEY_DELAY_MS` old, so "d" could be a retry whose key was evicted too.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // "b" is evicted now. An unknown key is refused if its first attempt may be as old as "b".
+                // Key "b" is evicted now. The unknown key "e" is refused as long as its first attempt could be as old as the request with "b".
                 (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
                 (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
                 (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),
@@ -339,7 +339,7 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
     }
 }
 
-/// Q06: the age of keys is measured by the uptime, because the timestamps of entries may jump by years, or stay constant for a long time.
+/// Q06: the age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may jump by years or stand still.
 #[test]
 fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
     let year_ms = 365 * 24 * 60 * 60 * 1_000;
@@ -353,7 +353,8 @@ fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
     assert_eq!(run.applier.state().sum, 5);
 }
 
-/// `SnapshotWithoutSessions`, `RepeatedRequestApplied`: the tables travel with the state; after a restore every request is answered as before.
+/// A snapshot includes the session tables, so a repeated request gets its original answer after a restore. Detects the planted bugs
+/// `SnapshotWithoutSessions` and `RepeatedRequestApplied`.
 #[test]
 fn the_tables_are_part_of_the_snapshot() {
     let limits = SessionLimits { sessions_len_max: 3, keys_len_max: 2, ..SessionLimits::default() };

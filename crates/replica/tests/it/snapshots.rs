@@ -33,7 +33,7 @@ fn propose_some(solo: &mut Solo, first: u64, count: u64) {
     }
 }
 
-/// The effects for snapshots since the last call, as text.
+/// Returns, as text, the snapshot-related effects that the replica has produced since the last call.
 fn asked(solo: &mut Solo) -> Vec<String> {
     solo.snapshots.drain(..).map(|effect| format!("{effect:?}")).collect()
 }
@@ -42,8 +42,8 @@ fn taken(solo: &Solo, bytes: u64) -> Input {
     Input::SnapshotTaken { name: SnapshotName { last: solo.applier.applied(), bytes, check: 0 } }
 }
 
-/// R53, T63: while a snapshot is written, no second one is started, and the next one is not forgotten. The larger the last snapshot, the later
-/// the next one.
+/// R53, T63: only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later. The larger the last snapshot is, the more
+/// the log must grow before the next snapshot.
 #[test]
 fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     let mut solo = Solo::leader(often);
@@ -167,8 +167,8 @@ fn kept(solo: &mut Solo) -> Vec<u64> {
     kept.collect()
 }
 
-/// T26, R51, R52: newer offers and a change of the leader do not interrupt a transfer. Only lost pieces are requested again, and no more than the
-/// window is in memory. After the installation, the state, the log and the callers continue from the snapshot.
+/// T26, R51, R52: neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only lost pieces are requested again, and
+/// at most `snapshot_window_len` pieces are in memory. After the installation, the node continues from the snapshot's last index.
 #[test]
 fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     let mut solo = Solo::follower(often);

@@ -47,9 +47,9 @@ pub(crate) struct Solo {
     pub(crate) ignored: Vec<&'static str>,
     /// The effects for snapshots, in order.
     pub(crate) snapshots: Vec<Effect>,
-    /// The steps for distributed traces, in order.
+    /// The proposal traces that the replica has reported with `Effect::Traced`, in order.
     pub(crate) traces: Vec<LeaderTrace>,
-    /// The effects about start numbers, in order: `Some(known)` for `StartAbove`, `None` for `Superseded`.
+    /// Records each `Effect::StartAbove` as `Some(known)` and each `Effect::Superseded` as `None`, in order.
     pub(crate) starts: Vec<Option<u64>>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) const PEER: NodeId = NodeId::new(2);
 
 impl Solo {
     pub(crate) fn new(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
-        // `id_given: 3` makes nodes 2 and 3 former members if they are not voters, so that their messages are accepted.
+        // `id_given: 3` marks the node ids up to 3 as assigned. So the replica accepts messages from nodes 2 and 3 even if they are not voters.
         let members = Membership::of_voters((1..=voters).map(NodeId::new));
         Solo::of(Stored::bootstrap(Membership { id_given: 3, ..members }), change)
     }
@@ -255,7 +255,7 @@ pub(crate) fn key() -> Option<RequestId> {
     Some(RequestId::Key(Bytes::from_static(b"key")))
 }
 
-/// A heartbeat without a request for a promise.
+/// Builds a heartbeat that does not ask the follower to support a leader lease.
 pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
     Message::Heartbeat {
         commit: Index(commit),

@@ -15,7 +15,7 @@ fn ask(ticket: u64, to: Option<u64>) -> Input {
     Input::Cluster { ticket: Ticket(ticket), request }
 }
 
-/// The requests of operators among the sent messages, with their tickets.
+/// Drains the sent messages, and returns the receiver and the ticket of each `ClusterRequest` among them.
 fn requests(solo: &mut Solo) -> Vec<(NodeId, Ticket)> {
     let mut found = Vec::new();
     for (to, message) in std::mem::take(&mut solo.sent) {
@@ -65,7 +65,8 @@ fn a_node_that_leads_no_more_is_asked_no_further_and_the_next_leader_is() {
     assert_eq!(again, [(NodeId::new(3), sent[0].1)]);
 }
 
-/// A request may be carried out only once. So it is not sent again without an answer, and its outcome is unknown.
+/// An unanswered cluster request is not sent again, because the leader might carry it out twice. It times out with an unknown outcome. A request that
+/// was never sent fails with `NoLeader`.
 #[test]
 fn a_request_without_an_answer_has_an_unknown_outcome_and_one_that_never_left_has_none() {
     let mut solo = Solo::follower(|_| {});
@@ -188,7 +189,7 @@ fn a_change_of_the_members_is_answered_when_it_is_committed() {
     assert_eq!(solo.cluster_answers.last(), Some(&(Ticket(2), Err(refused))));
 }
 
-/// A change waits while another one is under way, and is refused after a timeout.
+/// A membership change waits while an earlier change is in progress. If it is still waiting at its timeout, it is refused.
 #[test]
 fn a_change_of_the_members_waits_its_turn() {
     let mut solo = leader_of_three();

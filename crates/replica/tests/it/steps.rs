@@ -66,7 +66,7 @@ fn the_leader_follows_a_proposal_with_a_trace_context_until_all_nodes_have_its_e
     let late = StepKind::Acknowledged { by: NodeId::new(3) };
     assert_eq!(last, [&StepKind::Committed, &StepKind::Applied, &late], "{trace:?}");
 
-    // A node that is down does not hold the report back forever.
+    // If a follower never acknowledges the entry, the leader reports the trace after a timeout.
     solo.turn(vec![propose(Ticket(3), CommandEnvelope { request_id: None, ..traced })]);
     let matched = solo.replica.raft().last().index;
     solo.turn(vec![raft(PEER, 1, Message::AppendResponse { matched })]);

@@ -16,7 +16,7 @@ use quorate_replica::session::SessionLimits;
 use crate::applier::{PANIC, TIMER, Tally, envelope};
 use crate::solo::{PEER, Solo, propose, raft};
 
-/// How often the state machine was woken.
+/// Returns the number of calls of the state machine's `wake`.
 fn woken(solo: &Solo) -> usize {
     solo.applier.state().woken.len()
 }
@@ -62,7 +62,7 @@ fn a_follower_proposes_no_wake_entry() {
     assert_eq!((solo.replica.raft().last().index, solo.forwarded().len()), (Index(2), 0));
 }
 
-/// A leader that has lost its leadership may have left a wake entry in the log, and its successor proposes one too.
+/// A timer fires once, and not before its time, even if the log holds several wake entries for it. An old and a new leader may each propose one.
 #[test]
 fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
     let mut applier = Applier::new(Tally::default(), Level::FIRST, SessionLimits::default());

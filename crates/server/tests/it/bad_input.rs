@@ -84,7 +84,7 @@ async fn a_huge_body_is_refused_before_it_is_read() {
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201, "the server goes on");
 }
 
-/// Begins a request whose body has the announced length, and waits until the server reads that body.
+/// Sends only the head of a request that announces a body of `length` bytes, and waits for the server's `100 Continue`.
 async fn begin_body(cluster: &Cluster, length: usize) -> TcpStream {
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     let head = format!(
@@ -109,7 +109,7 @@ async fn announced_bodies_take_no_memory_and_block_no_write() {
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201);
 }
 
-/// Incomplete bodies share one limit. A small write on another connection works, however many connections send such bodies.
+/// Partly received request bodies share one memory budget. Even if many connections fill it, a small write on another connection must succeed.
 #[tokio::test]
 async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() {
     let cluster = Cluster::one_with(|config| {
@@ -127,7 +127,7 @@ async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() 
             (holder.read_exact(&mut answer).await.is_ok(), answer)
         });
     }
-    // 1 MiB has space for few bodies of 200 KiB, so most of them are refused. The server keeps the others and waits for their end.
+    // Only a few bodies of 200 KiB fit into the budget of 1 MiB, so the server must refuse at least 8 of the 16 requests.
     for _ in 0..8 {
         let refused =
             tokio::time::timeout(BOUND, answers.join_next()).await.expect("many bodies are refused");

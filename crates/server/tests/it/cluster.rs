@@ -52,7 +52,7 @@ async fn a_follower_explains_that_it_asked_the_leader() {
     let cluster = Cluster::three().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let begin = Instant::now();
-    // The leader may change during the request. Then the test tries again.
+    // Retry until the leader stays the same for a whole request.
     let (leader, follower, outcome) = loop {
         let (led, term) = (leader(&cluster).await, cluster.servers[0].node().status().term);
         let follower = (led + 1) % 3;
@@ -140,7 +140,7 @@ async fn without_a_quorum_nothing_is_promised() {
         "a read is never stale: {problem}"
     );
     assert_eq!(problem["fate"], "not_accepted");
-    // A node that knows no leader does not forward the proposal. So it can answer "not accepted", even after a short timeout.
+    // Wait until the node knows no leader. Then it forwards no proposal, so a timeout must be reported as "not accepted", not as "unknown".
     while !cluster.get("/v1/cluster?timeout=50ms").await.1["leader"].is_null() {}
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=100ms"), r#"{"event":"start"}"#);
     // Membership changes and transfers are also answered "not accepted". The answer must not name the dead leader.
@@ -202,7 +202,7 @@ async fn the_leadership_moves_to_the_chosen_node_and_a_stopping_leader_hands_it_
     }
     cluster.hand_over(3).await;
     cluster.servers.remove(2).shutdown().await;
-    // A leader hands over when it stops. A test in the crate `quorate` checks that the handover needs no election timeout.
+    // After the leader's shutdown another node must lead. A test in the crate `quorate` checks that this needs no election timeout.
     let leads = |told: &Value| told["leader"] == 1 || told["leader"] == 2;
     cluster.get_until("/v1/cluster", |status, told| status == 200 && leads(told)).await;
 }

@@ -52,7 +52,7 @@ async fn a_client_that_does_not_read_its_answers_is_cut_off() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4_096).unwrap();
     let mut stream = socket.connect(cluster.address()).await.unwrap();
-    // The buffers of both sockets are too small for all answers. The server may close the connection while the client still writes.
+    // Send so many requests that the unread answers overflow the socket buffers. The write may fail if the server closes the connection first.
     let ask = "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(20_000);
     let sent = tokio::time::timeout(BOUND, stream.write_all(ask.as_bytes())).await;
     assert!(sent.is_ok(), "the server neither reads on nor closes");
@@ -95,7 +95,7 @@ async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
         let request = hyper::Request::get(format!("http://{}/", cluster.address())).header("x", value);
         request.body(Full::default()).unwrap()
     };
-    // With the first answer the client learns the limit of open requests.
+    // Complete one request first, so that the client has received the server's HTTP/2 limit for concurrent streams.
     assert_eq!(sender.clone().send_request(request("first")).await.unwrap().status(), 200);
     let mut answers = tokio::task::JoinSet::new();
     for _ in 0..100 {

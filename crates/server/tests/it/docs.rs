@@ -90,7 +90,7 @@ fn mask(value: &mut Value) {
             if fields.contains_key("ok") {
                 fields.remove("detail");
             }
-            // The leader reports no clock skew, and any node may be the leader.
+            // Ignore `clock_skew_ms`: the leader's status lacks this field, and the leader differs from run to run.
             fields.remove("clock_skew_ms");
             // Only a node that has recently received proposals reports commit latencies.
             fields.remove("commit_p50_us");

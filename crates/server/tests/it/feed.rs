@@ -41,7 +41,7 @@ async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     lines.push(line("a", Some("reset")));
     lines.push(line("a", Some("stop")));
     for node in &cluster.servers {
-        // Each node gets the same batch. Only the first batch creates the instance, but every line is always answered.
+        // Send the same batch to each node in turn. Only the first run creates the instances, but each run must answer every line.
         let told = answers(node.api_address(), batch(&lines)).await;
         assert_eq!(told.len(), lines.len());
         let is_first = told[0]["outcome"] == "created";
@@ -150,7 +150,7 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
         let (status, problem) = cluster.get(&format!("/v1/watch?from={from}")).await;
         assert_eq!((status, problem["code"].as_str().unwrap()), code, "{from}");
     }
-    // A server that stops does not wait for its readers.
+    // An open watch stream must not delay the shutdown of the server.
     let stopping = std::time::Instant::now();
     let ended = async { while watch.next().await.is_some_and(|event| event["code"] != "stopping") {} };
     tokio::join!(cluster.stop(), ended);
@@ -299,7 +299,7 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     cluster.stop().await;
 }
 
-/// If a refused event counted as delivered, the next leader would skip it.
+/// An event that a webhook answers with an error must stay pending. Otherwise it would be skipped after a leader change.
 #[tokio::test]
 async fn an_event_that_a_hook_refuses_does_not_count_as_delivered() {
     let cluster = Cluster::one().await;
@@ -312,7 +312,7 @@ async fn an_event_that_a_hook_refuses_does_not_count_as_delivered() {
     cluster.stop().await;
 }
 
-/// Regression test: an oversized line was accepted if its end arrived in the same chunk as the first byte above the limit.
+/// Regression test: a batch line above the size limit was accepted if the network chunk that exceeded the limit also completed the line.
 #[tokio::test]
 async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     let cluster = Cluster::one().await;
@@ -328,7 +328,8 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     cluster.stop().await;
 }
 
-/// Regression test: after a batch line timed out, later lines for the same instance were still proposed, and overtook its retry.
+/// Regression test: after a proposal in a batch timed out, the server still sent the later proposals for the same instance.
+/// If the client then retried the first proposal, the proposals were applied out of order.
 #[tokio::test]
 async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     let mut cluster = Cluster::three().await;

@@ -121,7 +121,7 @@ fn every_alert_fires_when_it_should() {
     let mut promtool = Command::new("promtool");
     match promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(folder).output() {
         Ok(output) => assert!(output.status.success(), "{output:?}"),
-        // The CI gate counts "skipped" lines. Write to stderr directly, because the test harness hides the output of `println!`.
+        // Report the skipped test to CI, which counts "skipped" lines. Write to stderr directly, because the test harness captures `println!`.
         Err(error) => writeln!(std::io::stderr(), "\nskipped: promtool does not run: {error}").unwrap(),
     }
 }

@@ -19,7 +19,8 @@ async fn the_first_page_names_every_route_and_each_of_them_exists() {
     }
 }
 
-/// Regression test: a web page of another origin could change the cluster (Q16). Such a page can send the three media types below, or no media type.
+/// Regression test: a web page of another origin could change the cluster (Q16).
+/// Routes that write must refuse each content type that a browser sends without a CORS preflight, and a missing content type.
 #[tokio::test]
 async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked() {
     let cluster = Cluster::one().await;

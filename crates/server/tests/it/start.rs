@@ -136,7 +136,7 @@ async fn a_node_that_ends_takes_its_server_along() {
     server.node().stop().await;
     let cause = server.failed().await;
     assert_eq!(cause, quorate::NodeError::Stopped);
-    // The server closes its listener soon.
+    // After its node has stopped, the server must close its listening socket. Wait until connections are refused.
     while tokio::net::TcpStream::connect(server.api_address()).await.is_ok() {
         tokio::task::yield_now().await;
     }

@@ -62,7 +62,7 @@ impl Cluster {
     pub(crate) async fn one_with(change: impl FnOnce(&mut ServerConfig)) -> Cluster {
         let directory = tempfile::tempdir().unwrap();
         let mut config = settings(&directory.path().join("1"));
-        // A single node has no competitors, so a short election timeout does no harm.
+        // In a cluster of one node, a short election timeout speeds up the start and cannot cause leader changes.
         config.replication.election_timeout = Duration::from_millis(50);
         config.replication.heartbeat = Duration::from_millis(10);
         change(&mut config);

@@ -38,7 +38,7 @@ impl Span {
     }
 }
 
-/// An OTLP collector: its address, and the spans of each request that it receives.
+/// Starts a fake OTLP collector. Returns its URL, and a channel that yields the spans of each export request.
 async fn collector() -> (String, mpsc::Receiver<Vec<Span>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -85,7 +85,7 @@ async fn one_trace_shows_a_proposal_on_all_nodes_with_its_baggage() {
     let cluster = Cluster::three_with(|config| config.traces.endpoint = Some(endpoint.clone())).await;
     assert_eq!(cluster.post(INSTANCES, r#"{"id":"a"}"#).await.0, 201, "without a trace context");
     let begin = Instant::now();
-    // If the leader changes or a node is slow, steps are missing. Then the test tries again.
+    // Retry until a trace is complete: spans can be missing if the leader changes or a node is slow.
     for attempt in 1_u128.. {
         assert!(begin.elapsed() < BOUND, "no trace is complete");
         let status = cluster.servers[0].node().wait(|status| status.leader != 0).await.unwrap();
@@ -100,7 +100,7 @@ async fn one_trace_shows_a_proposal_on_all_nodes_with_its_baggage() {
         let named =
             |found: &[Span], name| found.iter().filter(|span| span.text("name").starts_with(name)).count();
         while found.iter().all(|span| span.text("parentSpanId") != CLIENT) || named(&found, "leader") == 0 {
-            // A node sends the steps of a proposal together.
+            // The leader exports all spans of a proposal in one batch, so it is enough to wait for the span "leader" and the request's span.
             let sent = tokio::time::timeout(BOUND, spans.recv()).await.unwrap().unwrap();
             found.extend(sent.into_iter().filter(|span| span.text("traceId") == trace));
         }

@@ -50,7 +50,7 @@ async fn a_repeated_take_gets_the_same_job_on_each_node() {
     }
 }
 
-/// Waiting workers compete for jobs, so a call may need several attempts. A retry of the call must return the job that the worker finally got.
+/// Several workers wait in `take` and compete for new jobs. If a worker then retries its call, it must get the same job again.
 #[tokio::test]
 async fn workers_that_waited_find_their_jobs_again() {
     let cluster = three().await;

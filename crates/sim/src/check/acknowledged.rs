@@ -1,5 +1,6 @@
-//! What followers have acknowledged to each leader, as the simulator saw it on the wire. A heartbeat names the last such entry. So the simulator
-//! knows, without asking the engine, which heartbeats tell a node that it runs on an older copy of its disk.
+//! Records the entries that followers have acknowledged to each leader, from the messages on the network. A heartbeat carries the
+//! id of the follower's last acknowledged entry. A follower that lacks this entry learns that it runs on an older copy of its
+//! disk. The records let the simulator predict such warnings without asking the code under test.
 
 use quorate_core::message::Message;
 use quorate_core::types::{EntryId, Index, NodeId, Term};
@@ -18,11 +19,12 @@ struct Heard {
     /// The term in which the leader received the acknowledgements.
     term: Term,
     now: Answers,
-    /// The value of `now` before the turn in which the leader received the last answer. A heartbeat sent in that turn may predate the answer.
+    /// The follower's acknowledgements as they were before the leader's turn at `turn_us`. Heartbeats of that turn are checked
+    /// against this older value, because the leader may have built them before it processed the follower's response.
     before: Answers,
     /// The time of the turn in which the leader received the last answer, in microseconds.
     turn_us: u64,
-    /// The round of the last heartbeat, and the entry that it has to name.
+    /// The round of the last heartbeat to the follower, and the entry that this heartbeat must report as acknowledged.
     named: (u64, EntryId),
 }
 
@@ -30,7 +32,7 @@ struct Heard {
 struct Answers {
     /// The last entry that the follower has acknowledged.
     last: EntryId,
-    /// Whether the follower has answered a heartbeat. Only after that do heartbeats name the follower's last acknowledged entry.
+    /// Whether the follower has sent its seal in a heartbeat response. From then on, heartbeats must carry its last acknowledged entry.
     is_sealed: bool,
 }
 
@@ -66,13 +68,15 @@ impl Acknowledged {
         {
             heard.now.is_sealed |= *seal != 0;
             if *loss != 0 {
-                // The follower reports lost data, so the leader forgets its acknowledgements. That also holds for a heartbeat sent in this turn.
+                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Reset `before` too,
+                // because heartbeats of this turn are checked against it.
                 (heard.now.last, heard.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }
     }
 
-    /// Checks that `held` in a heartbeat is the follower's last acknowledged entry. Entries up to `base` are compacted and need not be named.
+    /// Checks that a heartbeat's field `held` is at least the follower's last acknowledged entry. The check is skipped if the
+    /// leader has compacted that entry (its index is at most `base`).
     ///
     /// # Errors
     /// When the follower has acknowledged entries after `held`: their loss would go unnoticed.
@@ -95,7 +99,7 @@ impl Acknowledged {
         Err(Violation::safety("a heartbeat names the last entry that the follower has acknowledged", what))
     }
 
-    /// The acknowledged entry that the leader's heartbeat of `round` must name, if the simulator knows it.
+    /// The entry that the leader's heartbeat of `round` must report as acknowledged by the follower `to`; `None` if unknown.
     pub(super) fn named(&self, leader: NodeId, to: NodeId, term: Term, round: u64) -> Option<EntryId> {
         let heard = self.0.get(&leader)?.get(&to)?;
         let (newest, id) = heard.named;

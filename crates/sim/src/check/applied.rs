@@ -13,7 +13,7 @@ use super::violation::Violation;
 #[derive(Debug, Default)]
 pub struct Applied {
     through: ByNode<Index>,
-    /// The fingerprint of the state at each index from 1 on, and the node that showed it first; `None` if no node has shown one.
+    /// For each log index from 1: the hash of the state machine, and the first node that reported it. `None` if no node has reported a hash.
     states: Vec<Option<(u64, NodeId)>>,
 }
 
@@ -28,7 +28,7 @@ impl Applied {
         self.through.insert(node, Index(0));
     }
 
-    /// The state of a snapshot replaces the applied state.
+    /// Checks a node's restore from a snapshot that ends at `last`: that entry must be durable on the node, and not applied yet.
     pub(super) fn on_restore(&mut self, node: NodeId, last: EntryId, logs: &Logs) -> Result<(), Violation> {
         let through = self.through(node);
         if last.index <= through {

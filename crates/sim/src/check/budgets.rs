@@ -66,7 +66,8 @@ impl Budgets {
     }
 
     fn check(&mut self, held: &Held, limits: &Limits) -> Result<(), Violation> {
-        // A new leader may inherit more uncommitted bytes than the limit allows, so the bound includes the bytes of its previous turn.
+        // A new leader may inherit more uncommitted bytes than the limit allows. So the bound is based on the limit or on the
+        // uncommitted bytes after the leader's previous turn, whichever is larger.
         let led = self.led.of(held.node);
         let before = led.filter(|(term, _)| Some(*term) == held.leads);
         *led = held.leads.map(|term| (term, held.uncommitted_bytes));
@@ -86,7 +87,7 @@ impl Budgets {
     }
 }
 
-/// How far a leader may exceed a byte limit in one turn: by its no-op entry, a membership entry, and one proposal that is always accepted.
+/// The bytes by which a leader may exceed a limit in one turn. They cover its no-op entry, a membership entry and one proposal.
 const OWN_BYTES_MAX: usize = 2 << 10;
 /// The approximate size of a client's command. A budget with fewer free bytes counts as full.
 const COMMAND_BYTES: usize = 32;

@@ -67,7 +67,7 @@ fn place(node: NodeId) -> usize {
     usize::try_from(node.get()).unwrap_or(usize::MAX)
 }
 
-/// The offset added to a node's id to store the value of its other process. It is higher than any real node id.
+/// When two processes run as one node, the map stores the other process's value under the node id plus this offset. No real id is that high.
 const ASIDE: u64 = 1 << 10;
 /// An upper bound on the node ids in the map. No run reaches it.
 const NODES_MAX: usize = 1 << 16;

@@ -8,13 +8,13 @@ use super::violation::Violation;
 /// The check that follower outages cause no leader change and no pause in commits.
 #[derive(Debug, Default)]
 pub(crate) struct Calm {
-    /// The maximum number of leaders so far: the first elections, plus one for each requested transfer.
+    /// The number of elected leaders that the check allows so far: those elected during start-up, plus one for each requested transfer.
     leaders_max: u64,
-    /// When the leader was asked last to hand over.
+    /// The time of the last request for a leadership transfer, in microseconds.
     asked_us: u64,
-    /// How far the cluster had committed at `moved_us`.
+    /// The cluster's commit index at the time `moved_us`.
     committed: Index,
-    /// When the commit index rose last.
+    /// The last time that the commit index advanced, in microseconds. Pauses in commits are measured from this time.
     moved_us: u64,
 }
 
@@ -24,18 +24,18 @@ impl Calm {
         self.leaders_max = leaders;
     }
 
-    /// The leader is asked to hand over to any other node.
+    /// Records a request for a leadership transfer, which allows one more change of leader.
     pub(crate) fn on_transfer(&mut self, now_us: u64, leaders: u64) {
         (self.asked_us, self.leaders_max) = (now_us, leaders + 1);
     }
 
-    /// Whether a leadership transfer may still be in progress: no new leader is elected, and the transfer may not have timed out.
+    /// Whether a leadership transfer may still be in progress: it was requested less than four election timeouts ago, and no new leader is elected.
     pub(crate) fn hands_over(&self, now_us: u64, leaders: u64, timeout_us: u64) -> bool {
         leaders < self.leaders_max && now_us < self.asked_us + 4 * timeout_us
     }
 
-    /// Looks at the cluster after an event: how many leaders there were, and whether a node leads now. A `pause_us_max` of `u64::MAX` means that clients
-    /// may be unable to write.
+    /// Checks after each event that the leader is stable and that commits continue. `leaders` counts all leaders so far; `leads`
+    /// is true if a node leads now. `pause_us_max` is the longest allowed time without a commit; `u64::MAX` means no limit.
     ///
     /// # Errors
     /// When the leader changed without a reason, or nothing was committed for too long.
@@ -52,7 +52,7 @@ impl Calm {
         if committed > self.committed || now_us < WARM_US || pause_us_max == u64::MAX {
             (self.committed, self.moved_us) = (committed, now_us);
         }
-        // Having no leader is allowed only during a transfer, which means `leaders < leaders_max`.
+        // The cluster may be without a leader only during a leadership transfer. A transfer is pending while `leaders < leaders_max`.
         let lost = leaders == self.leaders_max && !leads;
         if now_us >= WARM_US && (lost || leaders > self.leaders_max) {
             let what = format!(

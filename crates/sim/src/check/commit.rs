@@ -27,7 +27,7 @@ impl Commits {
         self.refused.exchange(node);
     }
 
-    /// How far the cluster is known to have committed.
+    /// The highest index that any node has committed.
     pub(super) fn committed(&self) -> Index {
         last_index(&self.committed)
     }
@@ -84,8 +84,8 @@ impl Commits {
                 format!("{node} leads {} and cut its log from {first}", seen.term),
             ));
         }
-        // A leader has every entry committed in its term or earlier, so it never makes a follower truncate such an entry. If the
-        // node's term changed in this turn, the first new entry gives a lower bound for that leader's term.
+        // A leader holds all entries committed in its term or earlier, so it must not make a follower truncate them. `ordered` is
+        // the term of the leader that caused this truncation, or a lower bound if the follower's term changed in this turn.
         let before = self.seen.get(&node).map_or(Term(0), |before| before.term);
         let ordered = if before == seen.term { seen.term } else { before.max(write.entries[0].id.term) };
         let lost = log[position(first)..].iter().find(|id| {
@@ -102,7 +102,8 @@ impl Commits {
         }
     }
 
-    /// Records that the install of a snapshot up to `last` failed on a full disk. A retry is allowed, although the node has committed `last`.
+    /// Records that a full disk stopped the install of a snapshot that ends at `last`. Installing a snapshot at or below the
+    /// node's commit index normally breaks a rule; the retry of this install is exempt.
     pub(super) fn on_install_refused(&mut self, node: NodeId, last: EntryId) {
         self.refused.insert(node, last);
     }

@@ -1,4 +1,4 @@
-//! The check that no node with a full disk leads for longer than a transfer takes.
+//! Checks that a leader with a full disk steps down within two election timeouts.
 
 use quorate_core::types::{NodeId, Term};
 
@@ -30,7 +30,7 @@ impl FullLeaders {
         let before = self.0.get(&node).filter(|(before, _)| *before == term).map(|(_, passed)| *passed);
         let passed = before.map_or(0, |passed| passed + ticks);
         self.0.insert(node, (term, passed));
-        // A transfer ends after one election timeout, with any result.
+        // A leadership transfer succeeds or times out within one election timeout, so two timeouts are enough to step down.
         if passed > 2 * timeout_ticks {
             return Err(Violation::safety(
                 "a leader whose disk is full gives way",

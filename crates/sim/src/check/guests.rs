@@ -153,7 +153,7 @@ impl Guests {
         reply.map_or_else(|| "nothing".to_owned(), self.invitation.show_reply)
     }
 
-    /// The broken rule at this command, with the commands before it.
+    /// Builds the report that the command in `told` broke `rule`. The report also lists the preceding commands.
     fn violation(&self, rule: &'static str, told: &Told, what: &str) -> Violation {
         let command = self.invitation.show(told.command.as_ref());
         let mut text = format!("at {}, {command}: {what}", told.context.entry);
@@ -178,8 +178,8 @@ fn state(bytes: &Bytes) -> String {
     if bytes.len() < STATE_SHOWN_BYTES_MAX { shown } else { shown + " …" }
 }
 
-/// After how many of 1,000 commands a machine is restored from its snapshot.
+/// The probability, in thousandths, that the final check restores a state machine from its snapshot after a command.
 const RESTORES_PER_MILLE: u64 = 100;
 
-/// How many commands a message shows before the command of the error.
+/// The number of commands before the failing command that a failure report lists.
 const BEFORE_SHOWN: usize = 6;

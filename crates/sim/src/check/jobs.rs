@@ -30,13 +30,13 @@ pub struct Observed {
     now_ms: u64,
     asked: Option<(Command, Reply)>,
     jobs: Vec<Job>,
-    /// The events of this entry in the feed. `None`: the node has no feed yet.
+    /// The job events that the log entry added to the node's event feed. `None` if the node has no event feed yet.
     events: Option<Vec<Told>>,
     /// The start position and all job events of the node's event feed. Recorded only at every `FEED_INTERVAL`-th index.
     feed: Option<(Place, Vec<Told>)>,
 }
 
-/// An event of the feed: its position and a short description.
+/// A job event as read from a node's event feed: its position in the feed, and a short description.
 type Told = (Place, String);
 
 impl Observed {
@@ -83,7 +83,7 @@ impl Observed {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Jobs {
     through: Index,
-    /// The newest version of the machine; 0: none.
+    /// The newest defined version of the declared machine `jobs`; 0 if none is defined.
     newest: u64,
     /// All jobs, sorted by id.
     jobs: Vec<Job>,
@@ -94,7 +94,7 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    /// The newest version that was applied; 0: none.
+    /// The newest defined version of the declared machine `jobs`; 0 if none is defined.
     pub(crate) fn newest(&self) -> u64 {
         self.newest
     }
@@ -129,7 +129,7 @@ impl Jobs {
             ));
         }
         if let Some(events) = &observed.events {
-            // One entry can change many jobs. The order of the changes of each job is certain, that of the jobs is not.
+            // One entry can change several jobs in any order. Only the order of events within each job is fixed, so sort by job id.
             let by_id = |one: &&String, other: &&String| one.split(' ').next().cmp(&other.split(' ').next());
             let mut found: Vec<_> =
                 events.iter().map(|(_, text)| text).filter(|text| *text != DEFINED).collect();
@@ -157,7 +157,7 @@ impl Jobs {
         Err(Violation::safety("all nodes have the same feed", what))
     }
 
-    /// The answer to a command, or the code of its rejection.
+    /// Applies a command to the reference model. Returns the expected reply as text, or the expected rejection code.
     fn decide(&mut self, command: &Command, now_ms: u64) -> Result<String, &'static str> {
         if let Command::Define { canonical_json, .. } = command {
             self.newest = self.newest.max(if canonical_json.contains(r#""version":2"#) { 2 } else { 1 });
@@ -279,7 +279,7 @@ impl Jobs {
         format!("{moved} in version {newest}")
     }
 
-    /// Moves a job after an event. Returns its new state.
+    /// Applies `event` to the job at position `place` in the reference model. Returns the job's new state, or a rejection code.
     fn fire(&mut self, place: usize, event: &str, data: &str, now_ms: u64) -> Result<String, &'static str> {
         let Job { state, version, owner, .. } = &self.jobs[place];
         let running = |of_one_limit: &dyn Fn(&Job) -> bool| {
@@ -311,7 +311,7 @@ impl Jobs {
             job.tries = 0;
         }
         if event == "touch" {
-            // `touch` restarts neither the job's timeout nor its time in the state.
+            // The event `touch` only raises the job's revision. The job's deadline and the time at which it entered its state do not change.
             job.revision += 1;
         } else {
             job.enter(to, now_ms);
@@ -386,12 +386,12 @@ const FEED_INTERVAL: u64 = 50;
 /// The text of the feed event for a newly defined version of the machine.
 const DEFINED: &str = " defined r0";
 
-/// The initial state of a version.
+/// The initial state of a job in the given version of the machine `jobs`.
 fn first(version: u64) -> &'static str {
     if version == 1 { "Queued" } else { "Waiting" }
 }
 
-/// The states that both versions have.
+/// The job states that exist in both versions of the machine `jobs`.
 const STATES: [&str; 3] = ["Running", "Failed", "Done"];
 
 fn told(reply: &Reply) -> String {
@@ -515,7 +515,7 @@ fn define(version: u64) -> Command {
     Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() }
 }
 
-/// The name of the machine.
+/// The name of the declared machine whose instances are the test jobs.
 const MACHINE: &str = "jobs";
 /// The ids of all jobs. There are few, so that commands often hit the same job.
 const IDS: [&str; 6] = ["1", "2", "3", "4", "5", "6"];

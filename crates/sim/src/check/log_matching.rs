@@ -24,10 +24,11 @@ use crate::store;
 pub struct Logs {
     known: Known,
     shadows: ByNode<Shadow>,
-    /// The durable entries of a node before it was wiped. Its peers refuse it since then, so its earlier promises still count.
+    /// The entries that were durable on each node before its disk was wiped. They still count towards commit quorums. That is
+    /// safe because peers refuse a wiped node, so it cannot help to elect a leader that lacks them.
     before_wipe: ByNode<Vec<EntryId>>,
-    /// The durable entries of a node before an older copy of its disk was put back. Until it holds them again it gives no vote, so its earlier promises
-    /// still count.
+    /// The durable data of each node before an older copy replaced its disk. The lost entries still count towards commit quorums.
+    /// That is safe because the node does not vote until it holds them again.
     before_copy: ByNode<Lost>,
 }
 
@@ -38,12 +39,12 @@ struct Lost {
     hard_state: HardState,
 }
 
-/// Every entry that was ever written: its predecessor and its fingerprint.
+/// Maps the id of every entry that any node wrote to the id of the preceding entry and the hash of the entry's content.
 #[derive(Debug, Default)]
 struct Known {
     /// For each index from 1: the entry with the highest term, which nearly all look-ups want. `EntryId::ZERO`: no entry yet.
     newest: Vec<(EntryId, (EntryId, u64))>,
-    /// The entries at whose index an entry of a higher term was written.
+    /// The entries that are not in `newest`, because an entry with a higher term was written at the same index.
     older: BTreeMap<EntryId, (EntryId, u64)>,
 }
 
@@ -81,13 +82,13 @@ struct Shadow {
     durable: Vec<EntryId>,
     /// The synced term and vote, which must survive a crash.
     hard_state: HardState,
-    /// Whether the flag `behind` in the hard state has become durable since the node last set it.
+    /// Whether the node's flag `behind` (it has lost acknowledged data) has reached the disk since the node last set the flag.
     noted_behind: bool,
     /// Writes that were asked for and are not durable yet, oldest first.
     pending: VecDeque<SeenWrite>,
     /// The lowest index of an entry whose write failed on a full disk.
     refused: Option<Index>,
-    /// The losses of the disk that are not repaired yet.
+    /// The entries and the snapshot that are damaged on the node's disk and not repaired yet.
     damage: Option<Damage>,
 }
 
@@ -144,14 +145,14 @@ impl Logs {
         self.shadows.exchange(node);
     }
 
-    /// The other process of this node has ended. Its durable entries still count.
+    /// Records that one of two processes running as `node` has ended. The durable data of that process is remembered as lost by the node.
     pub(super) fn on_other_ended(&mut self, node: NodeId) {
         if let Some(shadow) = self.shadows.remove(&aside(node)) {
             self.note_lost(node, shadow);
         }
     }
 
-    /// Records the log and the hard state that a node has lost with its disk. Data from an earlier loss is kept if it is newer.
+    /// Remembers the durable log and hard state that a node has lost. After several losses, the newest log and the newest hard state are kept.
     fn note_lost(&mut self, node: NodeId, Shadow { durable, hard_state, .. }: Shadow) {
         let mut lost = Lost { log: durable, hard_state };
         if let Some(before) = self.before_copy.remove(&node) {
@@ -173,7 +174,8 @@ impl Logs {
         }
     }
 
-    /// Promises of a node that its disk may lack: entries that were durable before an older copy was put back, and in another process of this node.
+    /// The logs and hard states that peers may expect of `node`, although its current disk may lack them. They come from its disk
+    /// before an older copy replaced it, and from a second process that runs as the same node.
     fn promised(&self, node: NodeId) -> impl Iterator<Item = (&[EntryId], HardState)> {
         let before = self.before_copy.get(&node).map(|lost| (lost.log.as_slice(), lost.hard_state));
         let other = self.shadows.get(&aside(node)).map(|shadow| (shadow.durable.as_slice(), shadow.asked()));
@@ -185,17 +187,19 @@ impl Logs {
         self.promised(node).next().is_some()
     }
 
-    /// Whether a node holds less than was durable on it before an older copy of its disk was put back, or than another process of this node.
+    /// Whether the node's durable log is outdated. It is compared with the log from before an older copy replaced the disk, and
+    /// with the log of a second process that runs as the same node.
     pub(super) fn is_older_copy(&self, node: NodeId) -> bool {
         self.promised(node).any(|(log, _)| self.durable(node).last() < log.last())
     }
 
-    /// Whether a node runs on an older copy of its disk and has promised before not to give this vote.
+    /// Whether it is unsafe for `node` to vote for `candidate` in `term`. That is so if the node runs on an outdated copy of its
+    /// disk, and the copy lacks entries, a higher term, or a conflicting vote.
     pub(super) fn has_forgotten(&self, node: NodeId, term: Term, candidate: NodeId) -> bool {
         let forbids = |HardState { term: newest, vote, .. }: HardState| {
             newest > term || newest == term && vote.is_some_and(|vote| vote != candidate)
         };
-        // Two processes that vote for themselves in one term are two candidates. After the end of one, there is only one.
+        // Two processes with the same node id must not both be candidates in one term. The conflict ends when one process stops.
         let stands = |other: &Shadow| {
             let HardState { term: newest, vote, .. } = other.asked();
             candidate == node && newest == term && vote == Some(node)
@@ -223,7 +227,7 @@ impl Logs {
         Err(Violation::safety("a node is behind until it holds all again that it promised to keep", what))
     }
 
-    /// Whether a node has, or had before it was wiped or put back to an older copy, this entry on its disk.
+    /// Whether the entry `id` is durable on `node`, or was durable before the node's disk was wiped or replaced by an older copy.
     pub(super) fn held(&self, node: NodeId, id: EntryId) -> bool {
         let stands = |log: &[EntryId]| log.get(position(id.index)) == Some(&id);
         stands(self.durable(node))
@@ -283,7 +287,7 @@ impl Logs {
         if !shadow.holds_refused(write) {
             overwrite(&mut shadow.written, &seen.entries);
         }
-        // After each new loss of data, the flag `behind` must become durable again.
+        // The node sets its flag `behind` for each new loss of data. The flag does not count as durable until that new write is synced.
         let is_lost_anew = write.hard_state.is_some_and(|asked| asked.behind) && !shadow.asked().behind;
         shadow.noted_behind &= !is_lost_anew;
         shadow.pending.push_back(seen);
@@ -355,12 +359,13 @@ impl Logs {
                 hard_state.term > envelope.term
                     || hard_state.term == envelope.term && hard_state.vote == Some(envelope.to)
             }
-            // A leader of a later term may have truncated the log in the same sync. Then the acknowledgement no longer matters.
+            // Acknowledged entries must be durable, unless the sender is now in a later term: a newer leader may have truncated them.
             Message::AppendResponse { matched } => {
                 hard_state.term > envelope.term
                     || hard_state.term == envelope.term && last_index(&shadow.durable) >= matched
             }
-            // The leader forgets what the node acknowledged before, so the node must not forget that it is behind.
+            // A report of lost data makes the leader discard the node's acknowledgements. Before the node sends the report, its
+            // flag `behind` must be durable, so that the node still knows of the loss after a crash.
             Message::HeartbeatResponse { loss, .. } => loss == 0 || shadow.noted_behind,
             Message::VoteResponse { granted: false, .. }
             | Message::PreVoteRequest { .. }
@@ -434,14 +439,15 @@ impl Logs {
     }
 }
 
-/// Whether a crash can leave the recovered log and hard state: the durable state, the first few pending writes, and a part of the next write.
+/// Whether the log `recovered` and `hard_state` are a legal result of a crash. A legal result is the durable state plus a prefix
+/// of the pending writes; the last write of the prefix may be incomplete.
 fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) -> bool {
     if shadow.hard_state == hard_state && shadow.durable == recovered {
         return true;
     }
     let mut log = shadow.durable.clone();
     let mut hard = shadow.hard_state;
-    // An install takes effect once the snapshot file has its final name. A restart completes it, with the term and vote found in the log.
+    // A restart completes an interrupted snapshot install, using the hard state that it finds in the log. Collect all possible hard states.
     let mut hards = vec![hard];
     for write in &shadow.pending {
         if let Some((covered, term, _)) = &write.install {
@@ -516,7 +522,7 @@ fn fingerprint(entry: &Entry) -> u64 {
     }
 }
 
-/// The position of the entry with this index in a list that begins with index 1.
+/// Converts a log index (counted from 1) to a position in a vector (counted from 0).
 pub(super) fn position(index: Index) -> usize {
     assert!(index > Index(0), "no entry stands at index 0");
     usize::try_from(index.0 - 1).expect("a simulated log fits memory")

@@ -16,10 +16,10 @@ pub struct LogTime {
     shown: BTreeMap<NodeId, u64>,
     /// The latest time of any entry.
     newest_ms: u64,
-    /// The time of each entry.
+    /// The timestamp of each log entry, in milliseconds since 1970.
     times: BTreeMap<EntryId, u64>,
-    /// The highest value of `timestamp_ms - uptime_ms / 2` in any entry. While the log's time is ahead of the clocks, it advances at
-    /// half the speed of the uptime, so this value must not grow.
+    /// The highest value of `timestamp_ms - uptime_ms / 2` in any entry. Timestamps that are too far ahead of the wall clocks may
+    /// advance at most half as fast as the cluster's uptime. An entry with such a timestamp must therefore not raise this value.
     start_ms: u64,
     /// The uptime of the first entry of each term.
     elected_ms: BTreeMap<Term, u64>,
@@ -62,7 +62,8 @@ impl LogTime {
         let reached = in_force.map(|membership| self.reached_by_quorum(membership)).max().unwrap_or(0);
         for entry in own {
             let start_ms = entry.timestamp_ms.saturating_sub(entry.uptime_ms / 2);
-            // Paused nodes do not read their clocks, so a leader may add the length of a pause. No pause is longer than its term.
+            // After a pause of the nodes, their last clock readings are old, so a timestamp may be ahead of them by the length of
+            // the pause. The time since the leader's election is an upper bound for that length.
             let elected_ms = *self.elected_ms.entry(seen.term).or_insert(entry.uptime_ms);
             let ahead_ms = self.bound_ms.max(entry.uptime_ms.saturating_sub(elected_ms));
             if entry.timestamp_ms > reached.saturating_add(ahead_ms) && start_ms > self.start_ms {
@@ -92,7 +93,7 @@ impl LogTime {
         }
     }
 
-    /// The latest time of any entry.
+    /// The highest timestamp of any log entry, in milliseconds since 1970.
     pub(super) fn newest_ms(&self) -> u64 {
         self.newest_ms
     }
@@ -104,7 +105,7 @@ impl LogTime {
             let mut shown: Vec<u64> =
                 voters.iter().map(|voter| self.shown.get(voter).copied().unwrap_or(0)).collect();
             shown.sort_unstable();
-            // The clocks from this position upwards are a majority.
+            // Take the lower median of the wall clock readings: a majority of the voters has reached that time.
             shown[(voters.len() - 1) / 2]
         });
         reached.min().unwrap_or(0)

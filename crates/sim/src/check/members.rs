@@ -13,7 +13,7 @@ use super::by_node::ByNode;
 use super::log_matching::position;
 use super::violation::{Seen, Violation};
 
-/// The memberships of all logs.
+/// The check of membership changes. It tracks the membership entries in the log of each node.
 #[derive(Debug, Default)]
 pub struct Members {
     /// For each node the membership entries of its log, oldest first.
@@ -22,7 +22,7 @@ pub struct Members {
     known: BTreeMap<EntryId, Arc<Membership>>,
     /// Whether the node wrote entries in the turn that is being checked.
     wrote: bool,
-    /// The memberships that were active during the current turn. Valid only if `wrote` is set; otherwise the newest membership in the log counts.
+    /// The memberships that were active on the node during the turn that is being checked. Valid only if the node wrote entries (`wrote`).
     in_turn: Vec<Arc<Membership>>,
 }
 
@@ -160,7 +160,7 @@ fn check_change(
     }
 }
 
-/// Whether the nodes for which `holds` are a majority of the voters, and of the outgoing ones if there are any.
+/// Whether `holds` is true for a majority of the voters. In a joint membership, it must also be true for a majority of the outgoing voters.
 pub(crate) fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
     let is_majority = |voters: &BTreeSet<NodeId>| {
         let missing = voters.iter().filter(|voter| !holds(**voter)).count();

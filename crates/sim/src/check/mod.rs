@@ -69,7 +69,7 @@ pub struct Checks {
     pub(crate) replay: Replay,
     pub(crate) versions: Versions,
     pub(crate) jobs: Jobs,
-    /// Votes that were safe when the node decided on them, because they conflicted with no lost data: voter, term and candidate.
+    /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did not conflict with data that the voter had lost.
     fair_votes: BTreeSet<(NodeId, Term, NodeId)>,
     /// The nodes whose disks were wiped. Peers refuse their messages, so their votes are not checked.
     wiped: BTreeSet<NodeId>,
@@ -120,24 +120,25 @@ impl Checks {
         self.rounds.exchange(node);
     }
 
-    /// The other one of two processes of this node has ended.
+    /// Records that one of two processes running as `node` has ended. The checks continue with the records of the current process.
     pub fn on_other_ended(&mut self, node: NodeId) {
         self.logs.on_other_ended(node);
     }
 
-    /// Whether a node holds less than was durable on it before an older copy of its disk was put back.
+    /// Whether `node` runs on an older copy of its disk and still lacks entries that were durable on the original disk.
     pub fn is_older_copy(&self, node: NodeId) -> bool {
         self.logs.is_older_copy(node)
     }
 
     /// Whether a vote for `candidate` in `term` is unsafe, because `node` has lost votes or entries by running on an older copy of its disk.
     pub fn has_forgotten(&self, node: NodeId, term: Term, candidate: NodeId) -> bool {
-        // A vote for the elected leader of the term is harmless. A node that has caught up records that vote, so that it cannot give another.
+        // Allow a vote for another node that has already won the term. A node stores such a vote after it has recovered lost
+        // data, so that it cannot vote for a different candidate in that term.
         self.logs.has_forgotten(node, term, candidate)
             && (candidate == node || !self.elections.has_won(candidate, term))
     }
 
-    /// Whether the vote that a node decides on now is unsafe because of an older copy of its disk. A safe vote is recorded.
+    /// Whether a new vote of `node` is unsafe because the node runs on an older copy of its disk. A safe vote is added to `fair_votes`.
     pub fn breaks_promise(&mut self, node: NodeId, term: Term, candidate: NodeId) -> bool {
         let breaks = self.has_forgotten(node, term, candidate);
         if !breaks {
@@ -162,7 +163,7 @@ impl Checks {
         self.acknowledged.on_heartbeat((envelope.from, now_us), to, (round, held), base)
     }
 
-    /// The entry that the heartbeat of `round` names as acknowledged by `node`, if the node no longer holds that entry.
+    /// Returns the entry that `node` acknowledged according to the leader's heartbeat of `round`, but only if the node has lost that entry.
     pub fn lost_by(&self, node: NodeId, leader: NodeId, term: Term, round: u64) -> Option<EntryId> {
         self.acknowledged.named(leader, node, term, round).filter(|named| self.lacks(node, *named))
     }
@@ -177,7 +178,7 @@ impl Checks {
         self.time.on_wall(node, wall_ms);
     }
 
-    /// The latest time of any entry, in milliseconds since 1970.
+    /// The highest timestamp of any log entry, in milliseconds since 1970.
     pub fn newest_ms(&self) -> u64 {
         self.time.newest_ms()
     }
@@ -278,7 +279,8 @@ impl Checks {
         let hard_state = self.logs.on_durable(node, number)?;
         match hard_state.vote {
             Some(_) if self.wiped.contains(&node) => Ok(()),
-            // Two votes do not count: that of a node which knows that it is behind (never sent), and that of a restored node for the elected leader.
+            // The rule "one vote in a term" has two exceptions for a node on an older copy of its disk. While the node knows that it has lost data,
+            // it may store a vote, which it never sends. It may also vote for the node that has already won the term.
             Some(vote)
                 if hard_state.behind && self.logs.has_forgotten(node, hard_state.term, vote)
                     || self.logs.was_restored(node) && self.elections.has_won(vote, hard_state.term) =>
@@ -311,7 +313,8 @@ impl Checks {
         } else {
             matches!(envelope.message, Message::VoteResponse { granted: true, .. }).then_some(envelope.to)
         };
-        // A vote that was safe when it was decided stays allowed: the node's other process may advance while the vote waits for its sync.
+        // Judge a vote by the time of the decision, not of the sending. While the vote waits for its sync, a second process of
+        // the same node may store newer data, and the vote would then look unsafe.
         let is_forgotten = |candidate| {
             !self.fair_votes.contains(&(envelope.from, envelope.term, candidate))
                 && self.has_forgotten(envelope.from, envelope.term, candidate)
@@ -376,7 +379,7 @@ impl Checks {
         self.applied.on_restore(node, last, &self.logs)
     }
 
-    /// A node's state after applying all up to `index` has this fingerprint.
+    /// Compares `fingerprint`, the hash of a node's state machine at the applied index `index`, with the hashes from other nodes.
     ///
     /// # Errors
     /// When another node had another state at the same index.

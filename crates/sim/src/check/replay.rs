@@ -64,7 +64,7 @@ impl Replay {
         compare(index, &now, first.hashes, &format!("{} {}", first.node, first.when))
     }
 
-    /// Applies the whole log once more, on a state that is never written or restored, and compares it with all states that were seen.
+    /// Replays the whole log on a fresh state machine, without restoring any snapshot. Compares it with each state that was recorded on a node.
     ///
     /// # Errors
     /// When a recorded state differs from the replayed state.
@@ -94,7 +94,7 @@ fn compare(index: Index, seen: &Sighting, hashes: [u64; 2], other: &str) -> Resu
 }
 
 fn hashes_of(applier: &Applier<Host>) -> [u64; 2] {
-    // The term of the node is no part of its state.
+    // Use the term of the last applied entry, because nodes with equal states may have different current terms.
     let (meta, write) = applier.snapshot(applier.applied().term);
     let (mut covers, mut state) = (BytesMut::new(), Vec::new());
     meta.encode(&mut covers);

@@ -1,5 +1,5 @@
-//! Reads without a lease (thesis 6.4): a leader serves them only after a quorum of the members in force has answered a heartbeat round that no
-//! earlier read has used. In a joint membership both sets of voters must have answered. The check uses only the answers that reached the leader.
+//! Checks linearizable reads without a lease (thesis 6.4). A leader may serve them only after a quorum has answered a new heartbeat round, which no
+//! earlier read has used. A joint membership needs a majority of both sets of voters. Only responses that reached the leader count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,14 +22,15 @@ struct Answers {
     term: Term,
     /// The newest round that each peer has answered.
     answered: BTreeMap<NodeId, u64>,
-    /// Peers that have reported that they are behind. Whether the leader counts their answers depends on the order of arrival.
+    /// The peers that have reported lost data. The check cannot tell whether the leader counted their heartbeat responses,
+    /// because that depends on the order in which messages arrived.
     doubtful: BTreeSet<NodeId>,
-    /// The newest round that a quorum had certainly answered when reads were served last.
+    /// The newest heartbeat round that is known to have confirmed earlier reads. Later reads need a newer round.
     used: u64,
 }
 
 impl Answers {
-    /// The newest round that a quorum has answered: of the leader itself and of peers whose answers count.
+    /// The newest heartbeat round that a quorum has answered. The quorum may include the leader, and the peers for which `counts` is true.
     fn confirmed(&self, leader: NodeId, membership: &Membership, counts: impl Fn(NodeId) -> bool) -> u64 {
         let has_answered = |voter: NodeId, round: u64| {
             voter == leader

@@ -1,18 +1,18 @@
-//! Versions of a declared machine: once a client was told that a version is in force, each new instance begins in that version or a newer one.
+//! Checks the versions of a declared machine: once the definition of a version is acknowledged, new instances must use that version or a newer one.
 
 use quorate_machine::{Command, DefineOutcome, Format, Reply, parse};
 
 use super::violation::Violation;
 
-/// The versions of the machine that clients define again and again.
+/// The check that new instances of the declared machine `versioned` never use an outdated version of its definition.
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
-    /// The newest version that a client was told to be in force.
+    /// The newest version of the machine `versioned` whose definition was acknowledged to a client.
     newest: u64,
 }
 
 impl Versions {
-    /// The newest version that is known to be in force; 0: none.
+    /// The newest version of the machine `versioned` whose definition was acknowledged to a client; 0 if there is none.
     pub(crate) fn newest(&self) -> u64 {
         self.newest
     }
@@ -43,7 +43,7 @@ impl Versions {
     }
 }
 
-/// A command that defines `version` of the test machine. Clients send no events to its instances: each ends after six timeouts.
+/// Builds the command that defines `version` of the machine `versioned`. Its instances reach their final state by timeouts alone.
 pub(crate) fn define(version: u64) -> Command {
     let text = format!(
         r#"

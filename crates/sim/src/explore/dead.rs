@@ -79,8 +79,8 @@ impl Address {
         }
     }
 
-    /// Whether the message can do nothing any more. `from` and `to` are the facts about sender and receiver, `crashes` tells whether a
-    /// crash may still come, and `terms` is the highest term of the bounds.
+    /// Whether the message can never have an effect again. `from` and `to` describe its sender and receiver. `crashes` is true if
+    /// a crash may still happen. `terms` is the highest term that the search allows.
     pub(super) fn is_dead(&self, from: &Facts, to: &Facts, crashes: bool, terms: u8) -> bool {
         let (lowest, vote) = to.lowest(crashes);
         match self.kind {

@@ -1,4 +1,4 @@
-//! The facts about a node state: computed once for each node state, and needed by every rule.
+//! A summary of a node state (term, role, log and more) for the safety checks. It is computed once for each distinct node state.
 
 use quorate_core::status::Role;
 
@@ -39,7 +39,8 @@ pub(super) struct May {
 }
 
 impl Facts {
-    /// The lowest term that the node can be in from now on, and its vote in that term. `crashes` says whether a crash may still happen.
+    /// The lowest term that the node can ever have again, and its vote in that term. If a crash may still happen (`crashes`),
+    /// these are the values on disk; otherwise they are the values in memory.
     pub fn lowest(&self, crashes: bool) -> (u8, Option<u8>) {
         if crashes { self.disk_vote } else { (self.term, self.vote) }
     }

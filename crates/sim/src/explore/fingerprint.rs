@@ -7,7 +7,7 @@
 
 use std::hash::{Hash, Hasher};
 
-/// All bytes that a value gives to a hasher. Two values of one type with the same bytes are equal.
+/// Builds a look-up key for `value` from the bytes that its `Hash` implementation writes. Values of one type with equal keys count as equal.
 pub fn key(value: &impl Hash) -> Vec<u8> {
     struct Collector(Vec<u8>);
     impl Hasher for Collector {

@@ -22,7 +22,7 @@ use crate::explore::members;
 use crate::explore::snapshot::Snapshot;
 use crate::explore::world::World;
 
-/// A node. Its hash leaves out everything that makes no difference to what the node does.
+/// The state of one node in the explorer. Its hash covers only data that can affect the node's behaviour.
 #[derive(Clone, Hash)]
 pub struct Local {
     raft: Raft,
@@ -88,7 +88,7 @@ impl Local {
             Event::Silence => Input::Tick { elapsed: ELECTION_TICKS, wall_ms: 0 },
             Event::Crash | Event::CrashInInstall => {
                 self.crash(*event == Event::CrashInInstall);
-                // The first turn writes down the term of the snapshot, if that is not yet on the disk.
+                // Run a turn after the restart: if an installed snapshot has raised the node's term, the node must persist the new term.
                 return self.turn(None, None, output);
             }
             Event::Snapshot => self.take_snapshot(),
@@ -287,14 +287,14 @@ impl Local {
     }
 }
 
-/// The Raft settings of a node. The election timeout is so long that the ticks for heartbeats never reach it.
+/// The Raft settings of a node. The election timeout is very long, so that the ticks which trigger heartbeats never trigger it too.
 fn config(node: NodeId, world: World) -> Config {
     let sound = Config::new(node);
     Config {
         seed: SEED_WITHOUT_CHANCE,
         election_timeout_ticks: ELECTION_TICKS,
         heartbeat_ticks: HEARTBEAT_TICKS,
-        // No node reports its feature level here: the protocol does not depend on it, and each answer would be another state.
+        // Nodes report no feature level: Raft does not depend on it, and recording the reports would multiply the states to explore.
         features: Level::default(),
         append_bytes_max: if world.one_entry { 1 } else { sound.append_bytes_max },
         donation: world.donation,

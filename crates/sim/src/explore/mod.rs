@@ -1,26 +1,22 @@
 //! The explorer, a model checker: a breadth-first search over every state that a small cluster of real Raft cores can reach.
 //!
-//! A state is all nodes with their disks, the messages in flight, and the remaining fault budgets. From each state everything that may
-//! happen next is tried. The nodes are [`quorate_core::raft::Raft`] as shipped; only the disk and the network are modelled. States are
-//! made of few distinct parts: each node state and each message has a number, what an event does to a node state is computed once, and
-//! a state is a handful of numbers ([`state`]).
+//! A state consists of all nodes with their disks, the messages in flight, and the remaining fault budgets. The search tries every possible action in
+//! each state. The nodes are the production [`quorate_core::raft::Raft`]; only the disk and the network are modelled. Node states and messages are
+//! interned, so a cluster state is only a few ids ([`state`]). The effect of an event on a node state is cached.
 //!
 //! # Equal states
 //!
-//! - *Time.* Timers fire when the explorer says so: a campaign, a heartbeat and the loss of a quorum may come at any moment,
-//!   independent of the timers. That is more than can happen in reality, so nothing unsafe is missed. Campaigns go without a
-//!   pre-vote, as if an operator had asked for them.
-//! - *Randomness.* The generator only spreads timers, so it is switched off.
-//! - *Numbers of writes*, which are only compared with each other. *Empty writes*, which only hold messages back until the write before
-//!   them is durable, are a part of that write. In reality such messages may leave a little later, or be lost in a crash in
-//!   between; here they may come later, or never.
-//! - *Loss.* A message that stays in flight for ever is a lost one. An event that changes nothing at its node and sends
-//!   nothing is not followed: what can happen without a message can also happen while it is in flight.
-//! - *Repetition*, if it is wanted: then sent messages stay in flight and may come any number of times. The messages in
-//!   flight are a set that only grows, so that a state does not remember the deliveries.
-//! - *Messages that can have no effect any more* (`dead.rs`). They are forgotten.
-//! - *Snapshots.* A snapshot's state is the list of all entries that it covers. A snapshot that was ever taken may come to any node at any
-//!   time, whether it was offered there or not: that is more than can happen. It covers all that its node could apply.
+//! These simplifications keep the number of states small:
+//!
+//! - *Time* is not part of a state. An election, a heartbeat or a quorum timeout may happen at any moment, which includes all
+//!   real timings. Elections skip the pre-vote.
+//! - *Randomness* only varies the timeouts, so it is disabled.
+//! - *Write numbers* do not distinguish states; only their order matters.
+//! - *An empty write* only delays messages until the previous write is durable, so it is merged into that write.
+//! - *Message loss* needs no action: a lost message stays in flight for ever. Events that change nothing and send nothing are skipped.
+//! - *Duplication*, if enabled, keeps delivered messages in flight. So a state does not record how often a message arrived.
+//! - *Messages that can have no effect any more* are dropped (`dead.rs`).
+//! - *A snapshot* is the list of all entries that its node could apply. Any node may receive it at any time, even without an offer.
 //!
 //! A search can also keep the messages that have no effect. Tests compare both kinds of search: their states, broken rules and path lengths.
 //!

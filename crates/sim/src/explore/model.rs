@@ -180,7 +180,8 @@ impl Model {
         Ok(())
     }
 
-    /// Drops parts without effect: messages, and the leaders of terms that no node can win again.
+    /// Removes data that can no longer have an effect from `state`: obsolete messages, snapshots that can no longer be installed,
+    /// and the recorded leaders of terms that no node can win again.
     pub fn forget_dead(&self, state: &mut State) {
         let State { nodes, messages, snapshots, left, leaders, .. } = state;
         if left.installs == 0 {

@@ -96,7 +96,7 @@ impl Parts {
         state.messages.iter().filter(goes).copied().collect()
     }
 
-    /// What the rules need to know of a node state.
+    /// The summary of the interned node state `local` that the safety checks use.
     pub fn facts(&self, local: u32) -> Facts {
         self.facts[local as usize]
     }
@@ -160,5 +160,5 @@ fn narrow(number: u32) -> u16 {
 
 /// The estimated heap memory of one node state: its entries in memory, disk, writes and peers.
 const LOCAL_HEAP_BYTES: usize = 2_000;
-/// The maximum number of interned parts with 16-bit ids, for each kind. The margin below 2^16 covers the parts that one more state may add.
+/// The maximum number of values in each interning table with 16-bit ids. It is below 2^16, because the limit is checked only between states.
 const PARTS_MAX: usize = 60_000;

@@ -66,7 +66,8 @@ fn check_elected(parts: &Parts, state: &mut State, moved: Moved) -> Result<(), V
         check_voters(parts, state, node)?;
     }
     let committed = parts.list(state.committed);
-    // The last committed entry has the term of the leader that committed it. A leader of an earlier term need not hold these entries.
+    // Check leader completeness only if the new leader's term is at least that of the last committed entry. A node that wins an
+    // older term late may lack entries that were committed in newer terms.
     let newest = committed.last().map_or(0, |entry| parts.entry(*entry).id.term.0);
     if newest <= u64::from(facts.term) && !parts.list(facts.log).starts_with(committed) {
         let what = format!("n{id} leads term {} without {}", facts.term, ids(parts, committed));
@@ -75,8 +76,8 @@ fn check_elected(parts: &Parts, state: &mut State, moved: Moved) -> Result<(), V
     Ok(())
 }
 
-/// Checks that a new leader has the votes of a quorum of the newest membership in its log. A voter in a later term counts, because it
-/// may have voted before its term rose.
+/// Checks that a quorum of the new leader's membership has voted for it. A voter that is already in a later term no longer stores
+/// its earlier vote, so the check assumes that it voted for the leader.
 fn check_voters(parts: &Parts, state: &State, node: usize) -> Result<(), Violation> {
     let facts = parts.facts(state.nodes[node]);
     let own = u8::try_from(node + 1).expect("there are few nodes");
@@ -114,7 +115,7 @@ fn matching(parts: &Parts, a: &[u16], b: &[u16]) -> bool {
     common.is_none_or(|last| a[..=last] == b[..=last])
 }
 
-/// Committed entries on a disk stay there.
+/// Checks that a node's step has removed no committed entry from its disk.
 fn check_kept(parts: &Parts, state: &State, moved: Moved) -> Result<(), Violation> {
     let (before, after) = (parts.facts(moved.from).disk, parts.facts(state.nodes[moved.node]).disk);
     if before == after {
@@ -129,7 +130,7 @@ fn check_kept(parts: &Parts, state: &State, moved: Moved) -> Result<(), Violatio
     Err(Violation::safety("what is committed is never lost from a disk", what))
 }
 
-/// At each index one entry is committed, ever (state machine safety).
+/// Records a node's committed entries, and checks that no node has committed a different entry at the same index (state machine safety).
 fn note_committed(parts: &Parts, state: &mut State, changed: usize) -> Result<(), Violation> {
     let number = parts.facts(state.nodes[changed]).committed;
     if number == state.committed {

@@ -236,7 +236,8 @@ impl Search {
         let mut at = origins.children.len();
         while at > 0 {
             path.push(origins.actions[at - 1]);
-            // The parent is the first state at which the running sum of children reaches `at`.
+            // Find the parent of state number `at`. States are numbered in the order of discovery, so add up their child counts
+            // until the sum reaches `at`.
             let mut found = 0;
             at = origins
                 .children

@@ -1,5 +1,4 @@
-//! The explorer's model of a snapshot. Its state is the list of all applied entries, so two states can be compared, and a compacted
-//! log can be compared with a complete log.
+//! The explorer's model of a snapshot: it simply holds all applied entries. So the checks can still see a node's whole log after compaction.
 
 use std::sync::Arc;
 

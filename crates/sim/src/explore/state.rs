@@ -3,21 +3,21 @@
 /// How often each kind of action may still happen. The budgets keep the number of states finite.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Budgets {
-    /// Commands that clients may propose.
+    /// How many commands clients may still propose.
     pub proposals: u8,
     /// How many crashes may still happen.
     pub crashes: u8,
     /// How many heartbeat rounds leaders may still begin.
     pub heartbeats: u8,
-    /// Times that a leader finds itself without a quorum.
+    /// How many more times a leader may reach its election timeout without hearing from a quorum.
     pub silences: u8,
-    /// Candidacies, of all nodes in all terms. `None` is as many as the terms allow, and is not counted down.
+    /// How many more elections the nodes may start in total. With `None`, only the highest term of the search limits the elections.
     pub campaigns: Option<u8>,
     /// How many snapshots nodes may still take. Each snapshot allows one compaction, at any later time.
     pub snapshots: u8,
     /// How many snapshots nodes may still receive.
     pub installs: u8,
-    /// Times that a leader is asked to hand over.
+    /// How many leadership transfers may still be requested.
     pub transfers: u8,
     /// How many membership changes may still be requested. The automatic later steps of a change are not counted.
     pub changes: u8,
@@ -63,7 +63,7 @@ pub struct State {
     pub nodes: Vec<u32>,
     /// The sorted ids of the messages in flight. An id may occur several times, unless `messages_stay` is set.
     pub messages: Vec<u16>,
-    /// The snapshots that were ever taken, in order of their numbers. A node that took one may give it to any node, at any time.
+    /// The sorted ids of the snapshots taken so far. Any node may receive any of them at any time.
     pub snapshots: Vec<u16>,
     /// All entries that were ever committed anywhere: the number of a list of entries.
     pub committed: u16,

@@ -4,7 +4,7 @@ use quorate_core::entry::Membership;
 use quorate_core::membership::Change;
 use quorate_core::types::NodeId;
 
-/// The constants of a search.
+/// The fixed settings of the explored cluster: its nodes, the behaviour of its messages, and the allowed membership changes.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct World {
     /// The number of initial voters. Their ids start at 1.
@@ -17,7 +17,7 @@ pub struct World {
     pub messages_stay: bool,
     /// Whether a message carries one entry at most.
     pub one_entry: bool,
-    /// Whether voters give candidates what their logs lack.
+    /// Whether donation is enabled: a voter sends a candidate the entries that the candidate lacks, instead of refusing the vote.
     pub donation: bool,
 }
 
@@ -109,7 +109,7 @@ pub enum Wish {
 }
 
 impl Wish {
-    /// The change to request from a leader with these members in force.
+    /// Converts this request into the Raft core's `Change`. `members` is the leader's current membership.
     pub fn change(self, members: &Membership) -> Change {
         let add = |voter, replaces| Change::Add {
             node: None,

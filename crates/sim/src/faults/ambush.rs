@@ -20,8 +20,8 @@ use crate::scouts::Scouts;
 /// A condition that could make an isolated leader's lease outlast the promises of its voters.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Trap {
-    /// Before its isolation the leader reaches only a minimal quorum, until the promises of all other nodes have expired. So the lease
-    /// depends on every node of that quorum, which may include a node without leases.
+    /// Before its isolation, the leader is connected only to a minimal quorum, until the lease promises of all other nodes
+    /// expire. The lease then depends on every node of that quorum, even on a node that has leases disabled.
     BareQuorum,
     /// The leader's monotonic clock is as slow, and those of the others as fast, as the bound on drift allows.
     ClocksApart,
@@ -31,11 +31,11 @@ enum Trap {
     LateAnswers,
     /// The leader's wall clock jumps back, or the wall clocks of the other nodes jump forward.
     WallClocks,
-    /// The leader's process and its ticks pause when it is isolated, for at least the duration of a promise.
+    /// When the leader is isolated, its process and its ticks also pause, for at least as long as a voter's lease promise lasts.
     Pause,
-    /// A voter on whose promise the lease depends crashes when the leader is isolated, and restarts at once.
+    /// When the leader is isolated, a voter that supports its lease crashes and restarts at once.
     Restart,
-    /// The leader starts a transfer and gives it up. Its `TimeoutNow` reaches the successor only when the leader is isolated.
+    /// The leader starts a leadership transfer that times out. Its `TimeoutNow` is delayed, and reaches the successor when the leader is isolated.
     LateWord,
     /// The leader starts a leadership transfer, and receives no messages from then on.
     Handover,
@@ -43,7 +43,7 @@ enum Trap {
     Companion,
 }
 
-/// Each trap, how many of 1,000 ambushes have it, and the name under which it is counted.
+/// The extra conditions (traps) that the fault `Ambush` may add, each with its probability in thousandths and the name of its counter.
 const TRAPS: [(Trap, u64, &str); 10] = [
     (Trap::BareQuorum, 500, "ambush: only a bare quorum promised"),
     (Trap::ClocksApart, 500, "ambush: clocks apart"),
@@ -73,15 +73,15 @@ pub(super) struct Ambush {
     companion: Option<NodeId>,
     /// The voters that form a minimal quorum together with the leader.
     bare: Vec<NodeId>,
-    /// The target of the leadership transfer in the traps `LateWord` and `Handover`.
+    /// The node to which the leader transfers its leadership, if the fault includes a transfer (`LateWord` or `Handover`).
     successor: NodeId,
     traps: Vec<Trap>,
-    /// How long a voter keeps its promise, in microseconds on the voter's clock.
+    /// The duration of a voter's lease promise (not to vote for another node), in microseconds on the voter's clock.
     promise_us: u64,
     /// When the leader is cut off.
     cut_us: u64,
     is_cut: bool,
-    /// No node stands for election before this time.
+    /// The earliest time at which this fault makes another node start an election, in microseconds.
     campaign_us: u64,
     /// How many more times the isolated leader is probed with a read.
     looks_left: u64,
@@ -170,7 +170,7 @@ impl Ambush {
             }
         }
         if self.has(Trap::LateAnswers) {
-            // A leader that gets no answer for an election timeout steps down.
+            // Keep the delay below one election timeout. After that long without responses, the leader would step down.
             let extra_us = self.rng.between(promise_us / 8, promise_us * 3 / 4);
             self.rest.iter().for_each(|node| scene.network.slow(*node, leader, extra_us));
             lasts_us += extra_us;
@@ -185,7 +185,8 @@ impl Ambush {
             lasts_us += promise_us * 5 / 4;
         }
         if self.has(Trap::LateWord) {
-            // A leader gives up a transfer after an election timeout, and regains its lease with the next heartbeat round.
+            // Isolate the leader about when it regains its lease: the transfer times out after one election timeout, and the next
+            // heartbeat round renews the lease.
             let heartbeat_us = scene.profile.limits.heartbeat_ticks * TICK_US;
             let given_up_us = promise_us * 1000 / FAST_PER_MILLE + 2 * TICK_US;
             lasts_us = given_up_us + heartbeat_us / 2 + self.rng.below(heartbeat_us);
@@ -283,7 +284,8 @@ impl Ambush {
         }
     }
 
-    /// Starts an election among the nodes that have lost the leader, usually on the node with the longest log. A candidate gets some time to win.
+    /// Makes a node that is cut off from the leader start an election, usually the node with the longest log. If there is a
+    /// candidate, the next attempt is postponed, so that the candidate has time to win.
     fn let_stand(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
         let longest = self.rest.iter().copied().max_by_key(|node| members[node].last_index());
         let any = self.rng.pick(&self.rest).copied();
@@ -333,7 +335,7 @@ impl Ambush {
 const ELECTED: &str = "ambush: another was elected while the first one led";
 const WRITTEN: &str = "ambush: the first one was asked after a write of another";
 
-/// How often the isolated leader is probed with a read during the time of one promise.
+/// The rate of test reads on the isolated leader: the number of reads within the duration of one lease promise.
 const LOOKS_IN_PROMISE: u64 = 40;
 /// The maximum number of reads with which an isolated leader is probed.
 const LOOKS_MAX: u64 = 120;

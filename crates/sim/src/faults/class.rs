@@ -37,7 +37,7 @@ pub enum Class {
     QuorumLoss,
     /// Each node hears only its two neighbours in a chain.
     Chain,
-    /// The leader is cut off, and of the rest only one node, perhaps with an old log, hears all others.
+    /// The leader is isolated. Among the other nodes, only the links to and from one node work, and that node's log may be outdated.
     Constrained,
     /// One directed link is slow.
     SlowLink,
@@ -69,7 +69,7 @@ pub enum Class {
     Campaign,
     /// A write fails; some of its sectors are written.
     WriteError,
-    /// A sync fails, and the system calls its pages clean: reads show the new bytes, the disk has the old ones.
+    /// A sync fails, but the operating system marks the cached pages as clean. Reads return the new bytes, while the disk keeps the old bytes.
     SyncError,
     /// One disk is full for a while.
     DiskFull,
@@ -99,13 +99,13 @@ pub enum Class {
     OlderCopy,
     /// A second process of a node starts on a copy of its disk.
     SecondProcess,
-    /// A leader with a lease is cut off while it is asked for reads, and the others elect one of them as soon as they may.
+    /// Tests leases for stale reads: the leader is isolated and receives reads, while the other nodes elect a new leader as early as possible.
     Ambush,
     /// Forged messages, which no correct node would send, are sent in the name of one member.
     Hostile,
 }
 
-/// All scheduled classes.
+/// All classes of fault that the simulator can schedule.
 pub const CLASSES: [Class; 50] = [
     Class::PowerLoss,
     Class::Kill,

@@ -1,7 +1,7 @@
 //! Hostile messages (Q07): an attacker forges messages in the name of one member, whose own process works correctly.
 //!
-//! Each message claims something that the receiver can always refute, or something that does no lasting harm. Votes,
-//! acknowledgements and entries that only look right are left out: Raft believes them.
+//! Each forged message is either detectably false or does no lasting harm. Plausible votes, acknowledgements and entries are not
+//! forged, because Raft does not tolerate Byzantine faults.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,7 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status) -> PeerMessage {
         6 => raft(from, status, status.term.0, Message::AppendResponse { matched: Index(1 << 61) }),
         7 => raft(from, status, status.term.0, answer(MADE_UP_ROUND)),
         8 | 9 => PeerMessage::Forward { proposals: vec![(ticket, internal_command(rng), rng.chance(500))] },
-        // A node that believed this heartbeat would treat its own data folder as an older copy, and stop voting.
+        // Falsely claim that the receiver acknowledged an entry that it lacks. If it believed that, it would assume data loss and stop voting.
         16 => {
             let (held, seal) = (EntryId::new(status.term.0 + 1, last.index.0 + 1), rng.next_u64());
             let (commit, round) = (Index(0), 1);
@@ -161,7 +161,7 @@ fn answer(round: u64) -> Message {
     }
 }
 
-/// A command that no caller may propose.
+/// Builds a command that clients must not propose: an internal command of the engine, or bytes that cannot be decoded.
 fn internal_command(rng: &mut Rng) -> Bytes {
     let request_id = Some(RequestId::Key(Bytes::from_static(b"hostile")));
     let (kind, body) = match rng.below(3) {

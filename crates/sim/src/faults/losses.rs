@@ -1,5 +1,5 @@
-//! Damages logs and snapshots on any number of nodes at once, by flipped bits, lost sectors and misdirected writes. Every entry and
-//! every state keeps an intact copy on some node, so all nodes must recover. `damage_table.rs` tests damage without this limit.
+//! Damages logs and snapshots on any number of nodes at once, by flipped bits, lost sectors and misdirected writes. Some node always keeps an intact
+//! copy of the damaged data, so all nodes must recover. `damage_table.rs` also tests the loss of all copies.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ impl Faults {
         struck
     }
 
-    /// One disk loses entries, each of which stays intact elsewhere. Returns how many.
+    /// Damages random entries on one node's disk, but only entries with an intact copy on another node. Returns the number of damaged entries.
     fn lose_entries(
         &mut self,
         scene: &Scene,
@@ -59,7 +59,8 @@ impl Faults {
             let rot = *self.rng.pick(&ROTS).expect("there are ways");
             let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
             let Some(name) = rot.strike(&changed, id, &mut self.rng) else { continue };
-            // A damaged sector may hold more than this entry, or look like a torn tail. Skip the damage unless the log can identify all lost entries.
+            // Damage to a sector may hit other entries too, or look like an incomplete last write. So open a damaged copy of the
+            // disk first, and apply the damage only if the log can still identify all lost entries.
             let Some(after) = look(scene, member, &changed) else { continue };
             let is_told = after.last == found.last
                 && after.hard_state == found.hard_state
@@ -80,7 +81,7 @@ impl Faults {
         found.damaged.len()
     }
 
-    /// Damages the newest snapshot of one node. Nothing else is damaged, so any other node can supply a snapshot.
+    /// Flips a bit in the newest snapshot of one node in `victims`. Returns true if a snapshot was damaged.
     fn lose_snapshot(
         &mut self,
         scene: &Scene,
@@ -118,7 +119,7 @@ struct Copies {
 }
 
 impl Copies {
-    /// Counts the copies on the disks of all nodes, which are sound. `None` if a disk cannot be read.
+    /// Counts on how many nodes each entry is stored. Precondition: all disks are intact. Returns `None` if a disk cannot be read.
     fn count(scene: &Scene, members: &BTreeMap<NodeId, Member>) -> Option<Copies> {
         let mut copies = Copies { logs: BTreeMap::new(), bases: Vec::new() };
         for member in members.values() {
@@ -156,5 +157,5 @@ fn look(scene: &Scene, member: &Member, disk: &SimDisk) -> Option<Stored> {
     Some(stored)
 }
 
-/// How many entries one disk loses at once at most: each is tried out on a copy of the disk.
+/// The maximum number of entries that one fault tries to damage on a disk. It is small because each attempt copies the disk.
 const LOSSES_MAX: usize = 12;

@@ -36,7 +36,7 @@ pub(super) struct Cluster {
     pub(super) segment_bytes: u64,
     /// The election priorities that the script has set. All other nodes have the highest priority.
     pub(super) priorities: BTreeMap<NodeId, u8>,
-    /// The node that has no leases, where the others do.
+    /// A node that runs with leases disabled, although the other nodes use leases.
     pub(super) without_lease: Option<NodeId>,
     tickets: u64,
     turns: u64,
@@ -151,7 +151,7 @@ impl Cluster {
         self.nodes.insert(node, state);
     }
 
-    /// From their next start on, the nodes wait for `ticks` ticks before they vote.
+    /// Sets how many ticks a restarted node waits at most for its peers before it votes. Takes effect at each node's next start.
     pub(super) fn greet_for(&mut self, ticks: u64) {
         self.nodes.values_mut().for_each(|node| node.config.greeting_ticks = ticks);
     }
@@ -195,7 +195,7 @@ impl Cluster {
         Ok(shows)
     }
 
-    /// Makes a node's wall clock jump, as if it had shown `wall_ms` at the start of the script.
+    /// Sets a node's wall clock: from now on it shows `wall_ms` plus the time since the start of the script.
     pub(super) fn set_wall(&mut self, id: NodeId, wall_ms: u64) -> Result<(), String> {
         self.node(id)?.wall_ms = wall_ms;
         Ok(())
@@ -585,7 +585,7 @@ fn describe_members(members: &Membership) -> String {
     text
 }
 
-/// Formats the result of an operator's request to `leader`. A result that names the leader comes from a transfer, as no change adds the leader.
+/// Formats the result of a membership change or leadership transfer. `Done` with the id of `leader` means a transfer to the leader itself.
 fn describe_end(leader: NodeId, end: &ClusterEnd) -> String {
     match end {
         ClusterEnd::Done { node } if *node == Some(leader) => format!("{leader} leads already"),

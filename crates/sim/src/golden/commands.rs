@@ -128,7 +128,7 @@ fn ask(cluster: &mut Cluster, at: NodeId, change: Change) -> Result<(), String> 
 }
 
 fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), String> {
-    // Donation is off by default: most scripts are about votes, and are clearer if a voter simply refuses.
+    // By default, voters do not send missing entries to a candidate (donation). Most scripts are clearer if the voter simply refuses.
     let plain = Config { donation: false, ..Config::new(NodeId::new(1)) };
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
     let (mut leader, mut drift, mut greeting) = (None, None, 0);
@@ -164,12 +164,12 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     cluster.start(number(count)?, &config)?;
     if let Some(leader) = leader {
         for node in cluster.nodes() {
-            // Let an election timeout pass: with leases, a newly started node does not vote, because it may have given a promise before its start.
+            // With leases, a node does not vote right after its start, because an earlier lease promise may still be valid. Let that time pass.
             cluster.pass_time(node, config.election_timeout_ticks * TICK_US)?;
         }
         cluster.turn(leader, vec![Input::Campaign])?;
         cluster.settle()?;
-        // Two heartbeats bring the commit index everywhere.
+        // Run two heartbeat intervals, so that all nodes learn the commit index.
         for _ in 0..2 * config.heartbeat_ticks {
             tick(cluster, "all", 1)?;
             cluster.settle()?;
@@ -180,7 +180,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     Ok(())
 }
 
-/// Several commands are one turn: they share one write and one message for each peer.
+/// Proposes all `commands` to `node` in one turn, so that they share one log write and one message to each peer.
 fn propose(cluster: &mut Cluster, node: NodeId, commands: Vec<String>) -> Result<(), String> {
     let timestamp_ms = cluster.wall_ms(node)?;
     let inputs = commands.into_iter().map(|command| {

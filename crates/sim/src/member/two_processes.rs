@@ -1,9 +1,9 @@
 //! Two processes of one node: one runs on the data folder, and a newer one starts on a copy of it.
 //!
-//! The model: each peer has one connection with this node, which carries the messages in both directions. It leads to the process that
-//! the peer has accepted last. The other process finds its connection closed, connects again, and hears that the peer knows a newer
-//! start (`crates/transport/src/listener.rs`). Cuts of the network affect both processes. Besides, some peers are out of reach of the
-//! newer process for a while, and the older one may be paused. Clients send requests to both.
+//! Each peer has one two-way connection with the node, to the process that the peer accepted last. The other process loses its
+//! connection, reconnects, and learns that the peer has seen a newer start of the node (`crates/transport/src/listener.rs`).
+//! Network partitions affect both processes. In addition, the newer process may be unable to reach some peers for a while, and
+//! the older process may be paused. Clients send requests to both processes.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::rng::Rng;
 use crate::scene::Scene;
 
 impl Member {
-    /// Starts a second process of the node on the copy of its disk, while the older process keeps running.
+    /// Starts a second process of the node on the disk copy that `copy_disk` saved. The first process keeps running.
     ///
     /// # Errors
     /// When the copy does not open.
@@ -83,7 +83,7 @@ impl Member {
         self
     }
 
-    /// Records that `peer` has accepted the process `life`. If the peer was connected with the node's other process, that process reconnects.
+    /// Moves the connection with `peer` to the process `life`, when two processes run as this node. The process that lost the connection reconnects.
     pub(crate) fn on_accepted(&self, scene: &mut Scene, life: Life, peer: NodeId) {
         let Some(links) = scene.doubles.0.get_mut(&self.node) else { return };
         let is_newer = life.number >= links.newer_from;
@@ -116,7 +116,7 @@ impl Member {
         done.map(|()| None)
     }
 
-    /// Peers refuse this process because they know a newer start of the node. The other process stays, if there still is one.
+    /// Stops this process, because peers have seen a newer start of the same node. If the node has a second process, that process keeps running.
     pub(super) fn on_superseded(&mut self, scene: &mut Scene) {
         self.crash(scene, false);
         let node = self.node;
@@ -129,7 +129,7 @@ impl Member {
         } else if scene.doubles.0.contains_key(&node) {
             scene.count("older of two processes stopped");
         } else {
-            // Both processes reached the peers at the same moment, and both have stopped. An operator restarts one of them.
+            // Two processes ran as this node, and peers have refused both. Restart the node, as an operator would.
             scene.count("both of two processes stopped");
             scene.after(STOPPED_PAUSE_US, Event::Restart(node));
         }

@@ -53,7 +53,8 @@ fn damage_is_named() -> bool {
 
 fn damage_is_named_again() -> bool {
     let disk = filled();
-    // Zero the first sector of the last two batches. Only the last batch can be a torn tail: its footer proves that the other was durable.
+    // Zero the first sector of each of the last two batches. The last batch then looks like an incomplete write. But its footer
+    // proves that the earlier batch was durable, so the log must report the earlier batch as damaged.
     change(&disk, |bytes, start, _| {
         bytes[start - 2 * SECTOR..start - SECTOR].fill(0);
         bytes[start..start + SECTOR].fill(0);
@@ -154,7 +155,7 @@ fn filled() -> SimDisk {
     persist(&mut log, 2, &[entry(3)]).expect("the disk is sound");
     drop(log);
     disk.crash_losing_all();
-    // The scenarios test damage at the end of the log. With a second segment, other rules would detect damage in the first.
+    // The scenarios damage the first segment to test recovery at the end of the log, so the first segment must also be the last.
     assert!(disk.contents(SECOND_SEGMENT).is_none(), "all of it stands in the first segment");
     disk
 }

@@ -12,16 +12,16 @@ use quorate_replica::peer_message::PeerMessage;
 use crate::check::Violation;
 use crate::scene::Scene;
 
-/// The ticks, accepted handshakes and warnings about an older disk copy that a node has received since its start.
+/// Tracks whether a node could know that it runs on an older copy of its disk, from its inputs since its start: ticks, handshakes and warnings.
 #[derive(Debug, Default)]
 pub(super) struct Greeted {
     /// The number of ticks since the node's start.
     ticks: u64,
     /// The peers that have accepted the node's connection.
     accepted_by: BTreeSet<NodeId>,
-    /// Whether the node was warned: a peer has refused its start as outdated, or a leader has named an entry that the node has lost.
+    /// Whether the node was warned that its disk is outdated: by a refused handshake, or by a heartbeat that refers to an entry that it has lost.
     is_told: bool,
-    /// An acknowledged entry that the node lacks and that a heartbeat named in the current turn, with the heartbeat's term.
+    /// Set if a heartbeat in the current turn shows that the node has lost an acknowledged entry: the heartbeat's term, and the entry.
     lost: Option<(Term, EntryId)>,
 }
 
@@ -58,8 +58,8 @@ impl Greeted {
         Err(Violation::safety("a node notices that it lacks what a leader has counted", what))
     }
 
-    /// Called before an unsafe vote: whether the node could not know that it runs on an older copy of its disk. False if the node
-    /// knows that it is behind, because then it may store the vote but does not send it.
+    /// Judges an unsafe vote by a node that runs on an older copy of its disk. Returns true if the node had no way to detect the
+    /// older copy. Returns false if the node has detected it; the node then never sends the vote.
     ///
     /// # Errors
     /// When the node votes although it was warned, or without waiting for its peers.

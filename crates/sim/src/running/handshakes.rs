@@ -24,10 +24,10 @@ impl Running {
         self.identity.known_incarnation(peer).is_some()
     }
 
-    /// Decides, as a handshake would, whether the node accepts messages from `peer` with this incarnation.
+    /// Checks that the incarnation of `peer` matches the recorded incarnation, as a handshake would. The first incarnation seen is recorded.
     pub(crate) fn welcomes(&mut self, peer: NodeId, incarnation: u128) -> Result<(), LogError> {
         match self.identity.known_incarnation(peer) {
-            // Messages from before a restart may arrive late. Only handshakes tell starts apart.
+            // Do not check the peer's start number here: a valid message may arrive after its sender has restarted. Only handshakes check it.
             Some(known) if known == incarnation => Ok(()),
             Some(_) | None => self.identity.remember(peer, incarnation, StartId { number: 0, value: 0 }),
         }

@@ -71,7 +71,7 @@ const LEARNER: Changes = Changes { learner: true, promote: true, ..Changes::NONE
 #[test]
 fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
-    // A snapshot that covers a change, in a log that still holds the entries before it.
+    // These budgets let a node take a snapshot after a membership change, and crash before it compacts its log.
     let taken = Budgets { crashes: 1, snapshots: 1, installs: 1, ..ONE_CHANGE };
     let broken_off = Budgets { crashes: 1, ..ONE_SNAPSHOT };
     for (bounds, states, depth) in [
@@ -163,7 +163,7 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
     check_nothing_is_missed(led(3, 2, once(ONE_TRANSFER)));
     check_nothing_is_missed(changing(led(3, 1, ONE_CHANGE), 0, REMOVE));
     check_nothing_is_missed(changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE));
-    // No candidacy is allowed, so the removed leader's `TimeoutNow` stays in flight, while one node may crash.
+    // These budgets allow one crash but no election, so the `TimeoutNow` that a removed leader sends stays in flight.
     let unheard = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
     check_nothing_is_missed(changing(led(3, 2, unheard), 0, REMOVE));
     check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, VOTER));
@@ -195,7 +195,7 @@ fn a_table_of_fingerprints_knows_what_it_has_seen_and_keeps_its_bound() {
     }
     let small = Fingerprints::new(LEN_MAX, 1 << 16);
     assert!(small.bytes() <= 1 << 16, "{} bytes", small.bytes());
-    // Zero marks a free slot, but must also work as a fingerprint.
+    // The hash table marks free slots with zero, but it must still be able to store the fingerprint 0.
     let mut table = Fingerprints::new(LEN_MAX, 1 << 20);
     assert_eq!([table.insert(0), table.insert(0)], [Insert::New, Insert::Known]);
 }
@@ -241,7 +241,7 @@ mod planted {
         check(Bug::OwnEntriesCountedUnsynced, staying(bounds(3, 1, 0, 0)), "durable on a quorum");
     }
 
-    /// The explorer finds known bugs in membership changes (T1 is one of them), and the install of an outdated snapshot.
+    /// The explorer finds planted bugs in membership changes (including T1 of `docs/known-bugs.md`), and a bug that installs an outdated snapshot.
     #[test]
     fn a_planted_bug_of_members_or_snapshots_is_found() {
         let in_force = "durable on a quorum of the members in force";

@@ -8,8 +8,9 @@ use quorate_sim::rng::Rng;
 
 const STEPS_MAX: u64 = 1_000_000;
 
-/// Plays a script on one object, a word for each event: `1:W5` process 1 writes 5, `A` appends, `+` adds, `R` reads, `1=5` process 1 is answered 5,
-/// `1=ok`, `1=no` it is refused, `1?` it gives up. The search and the brute-force checker must both return `linearizable`.
+/// Builds the history of one object from `script`, and asserts that both checkers give the verdict `linearizable`. Each word is
+/// an event and begins with a process number. Calls: `1:W5` writes 5, `1:A5` appends 5, `1:+5` adds 5, `1:R` reads. Answers:
+/// `1=5` returns 5, `1=ok` succeeds, `1=no` is refused. With `1?`, the process stops waiting.
 fn check(kind: Kind, script: &str, linearizable: bool) {
     let mut history = History::default();
     let object = Object { kind, number: 1 };
@@ -128,7 +129,7 @@ fn a_large_honest_history_is_linearizable_and_a_forged_one_is_not() {
 
 #[test]
 fn the_deadline_ends_a_hard_search_without_a_verdict() {
-    // Twenty additions without an answer, all of different amounts, and a sum that none of their 2^20 subsets gives.
+    // Build a hard history: 20 additions with unknown outcomes, then a read of a value that none of their 2^20 subsets adds up to.
     let mut history = History::default();
     let object = Object { kind: Kind::Counter, number: 1 };
     for process in 0..20 {

@@ -201,7 +201,8 @@ fn one_node_alone_is_held_against_the_log() {
     let alone = (1..=50).filter(|seed| Profile::draw(*seed).nodes == 1);
     let rules: BTreeSet<String> =
         alone.map(|seed| jars.replay(seed, TraceMode::Off).0.rule().to_owned()).collect();
-    // A restarted node is compared with its replies before the restart. A node that never restarts is compared with a replay of the log.
+    // Even with a single node, two checks detect nondeterministic replies. One compares the node's replies before and after a
+    // restart; the other compares them with a final replay of the log.
     let expected = ["every node gives the same reply", "the log in order gives the replies of the nodes"];
     assert_eq!(rules, expected.map(String::from).into());
 }

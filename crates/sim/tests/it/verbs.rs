@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Runs the binary; it must end with this code, and its output must have these words.
+/// Runs `quorate-sim` with the arguments in `line`. Asserts that it exits with `code` and prints all `words`. Returns its output.
 fn check(line: &str, code: i32, words: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
         .args(line.split_whitespace())

@@ -49,7 +49,7 @@ async fn refusal(node: &Tls, caller: &ClientTls) -> String {
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(caller.config()));
     let call = async {
         let name = ServerName::try_from("localhost").expect("a name");
-        // The caller may learn of the refusal only when it reads.
+        // Read one byte: a TLS client may see only at its first read that the server has refused its certificate.
         if let Ok(mut stream) = connector.connect(name, near).await {
             let _ = stream.read_u8().await;
         }
@@ -71,7 +71,7 @@ async fn a_node_refuses_wrong_certificates() {
     let now = SystemTime::now();
     let caller = |issuer: &Issuer, holder: Holder, valid| {
         let folder = issuer.folder(&holder, valid);
-        // The caller gets the node's `ca.crt`, so that only the node can refuse the handshake.
+        // Make the TLS client trust the node's certificate authority, so that only the node can refuse the handshake.
         std::fs::copy(ours.dir.path().join("ca.crt"), folder.join("ca.crt")).expect("it is copied");
         ClientTls::open(&folder).expect("a client does not check its own certificate")
     };
@@ -85,7 +85,7 @@ async fn a_node_refuses_wrong_certificates() {
         (caller(&ours, two.clone(), now + DAY..=now + 2 * DAY), "not valid yet"),
         (caller(&other, two.clone(), from_now(DAY)), "has not signed"),
         (ClientTls::open(&without).expect("only the authority"), "shows no certificate"),
-        // TLS accepts a client certificate here. The transport refuses it later, because it does not name the connecting node.
+        // The TLS layer accepts a certificate issued to a client even between nodes. The transport refuses it later, because it has no node id.
         (caller(&ours, Holder::Client("alice".into()), from_now(DAY)), "accepted client alice"),
     ];
     for (caller, words) in cases {

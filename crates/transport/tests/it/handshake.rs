@@ -121,7 +121,7 @@ fn what_is_no_handshake_is_named() {
     assert_eq!(Answer::decode(&hello), Err(malformed("a caller's first message instead of an answer")));
 }
 
-/// A refusal is cut to the limit of a handshake message, between two characters.
+/// The text of a long refusal is truncated at a UTF-8 character boundary, so that it fits into a handshake message.
 #[test]
 fn a_long_refusal_is_cut() {
     let refusal =

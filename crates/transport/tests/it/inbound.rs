@@ -88,7 +88,7 @@ async fn a_peer_that_closes_each_connection_at_once_does_not_fill_the_log() {
     assert_eq!(lines.load(Ordering::Relaxed), 0);
 }
 
-/// Garbage closes its connection only. A peer is accepted afterwards.
+/// The listener closes a connection that sends garbage, and still accepts a real peer afterwards.
 #[tokio::test]
 async fn garbage_on_the_peer_port_is_closed() {
     let mut two = Node::new(identity(2), config());
@@ -187,7 +187,7 @@ async fn nothing_of_an_older_connection_arrives_after_the_newer_one() {
     let (mut older, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     older.write_all(&bytes_of(&[frame(98, "older")])).await.expect("accepted");
     two.gate.wait();
-    // A connection in between ends before the first one has ended. The newest connection must wait for both.
+    // The third connection replaces the second while the first is still decoding a frame. The third must wait until both have ended.
     let _between = call(listener.local_addr(), &hello(identity(1), 2)).await;
     let (mut newer, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     newer.write_all(&bytes_of(&[frame(1, "newer")])).await.expect("accepted");

@@ -122,8 +122,8 @@ async fn a_link_comes_back_when_its_peer_does() {
     two.stopped().await;
 }
 
-/// A peer that does not read: the queue fills up to its limit and reports it. When the connection is lost, the queue
-/// is emptied.
+/// Checks a link to a peer that does not read: the send queue fills up to its limit, and `try_send` returns `Full`. When the connection is lost, the
+/// queue is emptied.
 async fn check_overflow(config: TransportConfig, body_len: usize) {
     let (len_max, bytes_max) = (config.peer_queue_len_max, config.peer_queue_bytes_max);
     let mut one = Node::new(identity(1), config);
@@ -132,7 +132,7 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
     let deaf = answer(&listener, identity(2)).await;
     one.up().await;
     let mut accepted = 0u64;
-    // The buffers of the socket take some megabytes first, so the task of the link must run after each frame.
+    // Yield after each frame, so that the link's task fills the socket buffers (some megabytes) before the send queue fills up.
     while link.try_send(frame(1, vec![0; body_len])) != Err(SendError::Full) {
         accepted += 1;
         let status = link.status();
@@ -232,8 +232,8 @@ async fn a_peer_that_hangs_holds_up_no_other() {
     three.stopped().await;
 }
 
-/// R34: a deadlock is possible if link events wait in a full queue whose reader waits for a connection. The reader of
-/// the inbox never waits for a link, so a full inbox only delays events and loses none.
+/// R34: a full inbox only delays the events of links and loses none. Waiting for the inbox cannot deadlock, because the reader of the inbox never
+/// waits for a link.
 #[tokio::test]
 async fn an_event_waits_for_a_full_inbox() {
     let mut one = Node::new(identity(1), config());
@@ -244,7 +244,7 @@ async fn an_event_waits_for_a_full_inbox() {
         drop(answer(&peer, identity(number)).await);
         links.push(link);
     }
-    // The inbox has space for four events. The other links wait.
+    // The inbox holds only four events, so the six links must wait to deliver their remaining events.
     until(|| links.iter().all(|link| link.status().connected || link.status().failures > 0).then_some(()))
         .await;
     assert!(one.inbox.len() == 4, "the inbox is full");

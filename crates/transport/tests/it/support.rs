@@ -52,7 +52,8 @@ pub(crate) struct Node {
     pub(crate) inbox: mpsc::Receiver<Event>,
     to_inbox: mpsc::Sender<Event>,
     pub(crate) stop: CancellationToken,
-    /// Lets a test pause the decoding of a frame of kind 98: the decoder waits once to signal its arrival, and once to be released.
+    /// Lets a test pause the decoder. For a frame of kind 98, the decoder waits at this barrier twice: first to signal that it has the frame, then
+    /// until the test releases it.
     pub(crate) gate: Arc<Barrier>,
     tasks: TaskTracker,
 }
@@ -84,13 +85,13 @@ impl Node {
         Node { endpoint, inbox, to_inbox, stop, gate, tasks }
     }
 
-    /// Serves on a free port of this machine. A frame of kind 99 does not decode.
+    /// Starts a listener on a free local port. To simulate an invalid message, its decoder fails on frames of kind 99.
     pub(crate) async fn listen(&self) -> ListenerHandle {
         self.listen_on("127.0.0.1:0").await
     }
 
-    /// Listens on a loopback address that no other test uses, so that the port stays free while the node is stopped.
-    /// Falls back to 127.0.0.1 if the system has no other loopback address.
+    /// Listens on a loopback address derived from the process id, so that no other test takes the port while the node restarts. Falls back to
+    /// 127.0.0.1 if the system has no other loopback address.
     pub(crate) async fn listen_for_good(&self) -> ListenerHandle {
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         let own = Ipv4Addr::new(127, 192 | high & 31, middle, low);

@@ -77,7 +77,7 @@ pub enum Call {
     Propose {
         /// The proposed event.
         event: Event,
-        /// The revision that the instance must have, if the caller says so.
+        /// If set, the event is accepted only if the instance has this revision.
         revision: Option<u64>,
     },
 }
@@ -154,8 +154,7 @@ impl History {
         self.operations[place].answered = Some(Answered { at, answer });
     }
 
-    /// A process stops waiting: the outcome of its operation stays unknown. Its next call is the call of a new process
-    /// under the old number.
+    /// Records that `process` stops waiting for its open operation, whose outcome stays unknown. The process may then begin another operation.
     ///
     /// # Panics
     /// If the process has no open operation.

@@ -36,8 +36,8 @@ impl State {
         }
     }
 
-    /// The state after `call`, or `None` if this state cannot give `answer` (no state gives [`Answer::Refused`]). Without an answer,
-    /// the call is simply applied.
+    /// Applies `call` to this state and returns the next state. Returns `None` if the call cannot produce `answer` here, which is
+    /// always the case for [`Answer::Refused`]. If `answer` is `None`, any result is accepted.
     #[must_use]
     pub fn step(self, call: Call, answer: Option<&Answer>) -> Option<State> {
         match (self, call) {
@@ -64,7 +64,7 @@ impl State {
     }
 }
 
-/// Returns `next` if `answer` is missing, is `Done`, or equals the expected `number`.
+/// Returns the state `next` if the client's `answer` agrees with the model: the answer is missing, is `Done`, or equals `number`.
 fn admit(next: State, answer: Option<&Answer>, number: Option<u64>) -> Option<State> {
     let admitted = match answer {
         None | Some(Answer::Done) => true,

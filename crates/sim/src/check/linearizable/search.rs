@@ -21,7 +21,7 @@ pub enum Verdict {
     Broken {
         /// The object whose history is not linearizable.
         object: Object,
-        /// The operation whose answer no order explains, after the longest order that was found.
+        /// The operation at which the search got stuck: it could not be added to the longest valid order of operations.
         blocked: Operation,
         /// The number of operations in the longest valid order that was found.
         explained: u64,
@@ -92,11 +92,11 @@ struct Search<'a> {
     answered_len: usize,
     /// For each operation with an unknown outcome: the previous such operation with an equal call.
     twins: Vec<Option<usize>>,
-    /// The value at each position of a list, as far as answers show it.
+    /// Maps each list position to its value, if an answer to a client reveals that value.
     places: BTreeMap<u64, u64>,
-    /// For each list length: the number of reads that saw this length and are not in the order yet.
+    /// For each list length: the number of reads that returned this length and that the search has not linearized yet.
     readers: BTreeMap<u64, usize>,
-    /// The phase of an instance at each revision, and the operation that led there, as far as answers show them.
+    /// For each revision of a `lifecycle` instance that clients saw: the instance's state, and the operation that produced it, if known.
     revisions: BTreeMap<u64, (Phase, Option<usize>)>,
     line: Line,
     placed: Vec<u64>,
@@ -116,7 +116,7 @@ impl<'a> Search<'a> {
         let (mut operations, unknown): (Vec<&Operation>, Vec<&Operation>) =
             all.iter().partition(|operation| operation.answered.is_some());
         let answered_len = operations.len();
-        // A read without an answer needs no explanation.
+        // Leave out unanswered reads: they change nothing, and have no result to check.
         operations.extend(unknown.into_iter().filter(|operation| operation.call != Call::Read));
         let mut last: BTreeMap<Call, usize> = BTreeMap::new();
         let twins = operations
@@ -215,7 +215,8 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// The state after `operation`. `None` if the answers rule the operation out here, or the search has tried this combination before.
+    /// Tries to linearize `operation` next, and returns the resulting state. Returns `None` if that contradicts a client's
+    /// answer, or is redundant: for example, the search has already reached the same state with the same set of operations.
     fn attempt(&mut self, state: State, operation: usize) -> Option<State> {
         self.steps += 1;
         let Operation { call, answered, .. } = self.operations[operation];
@@ -233,7 +234,7 @@ impl<'a> Search<'a> {
         {
             return None;
         }
-        // An operation without an answer and without an effect can be left out.
+        // Skip an unanswered operation that would not change the state: any valid order is also valid without it.
         if answered.is_none() && next == state {
             return None;
         }
@@ -280,8 +281,8 @@ fn length_seen(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// The value at each position of a list, as far as answers show it. If two answers contradict each other, no order explains both, so
-/// it does not matter which of them is believed.
+/// Collects the value at each list position from the answers to clients. If two answers disagree, either value may be kept,
+/// because the search then fails anyway.
 fn shown_places(answered: &[&Operation]) -> BTreeMap<u64, u64> {
     let mut places = BTreeMap::new();
     let mut longest: &[u64] = &[];
@@ -298,8 +299,8 @@ fn shown_places(answered: &[&Operation]) -> BTreeMap<u64, u64> {
     places
 }
 
-/// The phase at each revision of an instance, and which operation led there, as far as answers show it. Each revision is reached once, by
-/// one operation; if two answers contradict each other, no order explains both.
+/// Collects the revisions of a `lifecycle` instance from the answers to clients: the state at each revision, and the operation
+/// that produced it, if known. If two answers disagree, either may be kept, because the search then fails anyway.
 fn shown_revisions(answered: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usize>)> {
     let mut revisions: BTreeMap<u64, (Phase, Option<usize>)> = BTreeMap::new();
     for (place, operation) in answered.iter().enumerate() {
@@ -316,8 +317,8 @@ fn shown_revisions(answered: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usiz
     revisions
 }
 
-/// The answered operations that are not in the order yet, sorted by call time and by answer time. Both are linked lists, so removing
-/// and reinserting an operation is cheap.
+/// The answered operations that the search has not linearized yet, in two linked lists: by call time and by answer time. Linked
+/// lists make it cheap to remove an operation, and to reinsert it when the search backtracks.
 struct Line {
     calls: Links,
     answers: Links,
@@ -338,12 +339,12 @@ impl Line {
         Line { calls, answers, by_answer, rank }
     }
 
-    /// The operation that was answered first.
+    /// The operation with the earliest answer among those that are not linearized yet.
     fn first_answer(&self) -> Option<usize> {
         self.answers.from(0).map(|place| self.by_answer[place])
     }
 
-    /// The time of the earliest answer among the unordered operations. An operation called after that time cannot be next in the order.
+    /// The earliest answer time among the operations that are not linearized yet. An operation called after that time cannot be linearized next.
     fn horizon(&self, operations: &[&Operation]) -> u64 {
         let first = self.first_answer().and_then(|operation| operations[operation].answered.as_ref());
         first.map_or(u64::MAX, |answered| answered.at)
@@ -381,7 +382,7 @@ impl Links {
         Links { next: (1..len + 3).collect(), previous: (0..len + 2).map(|n| n.saturating_sub(1)).collect() }
     }
 
-    /// The first number in the list that is at least `number`. Either `number` is 0, or `number - 1` must be in the list.
+    /// Returns the smallest list element that is at least `number`. Precondition: `number` is 0, or `number - 1` is in the list.
     fn from(&self, number: usize) -> Option<usize> {
         let next = self.next[number];
         (next < self.previous.len() - 1).then(|| next - 1)

@@ -94,9 +94,6 @@ struct DiskCopy {
     disk: SimDisk,
     /// The highest start number that a peer had seen when the copy was made.
     start_shown: u64,
-    /// The node's start number when its disk was copied, if no peer had seen that number yet. A process started on the copy
-    /// reuses the same start id, so peers cannot distinguish it from the original process (docs/backups.md).
-    start_unseen: Option<u64>,
 }
 
 impl Member {
@@ -195,9 +192,7 @@ impl Member {
         let copy = self.disk.fork(rng);
         copy.heal();
         copy.crash();
-        let start = self.running.as_ref().map(Running::start_number);
-        let start_unseen = start.filter(|start| *start > self.start_shown);
-        self.copy = Some(DiskCopy { disk: copy, start_shown: self.start_shown, start_unseen });
+        self.copy = Some(DiskCopy { disk: copy, start_shown: self.start_shown });
     }
 
     /// Stops the node, replaces its disk by the copy that `copy_disk` saved, and schedules a restart.
@@ -233,8 +228,8 @@ impl Member {
         }
         // Record the start numbers from the handshake. Skip a node with a full or failing disk, which may have failed to store its number.
         for (disk, shown, start) in [
-            (&self.disk, &mut self.start_shown, running.start_number()),
-            (&other.disk, &mut other.start_shown, called.start_number()),
+            (&self.disk, &mut self.start_shown, running.start_id().number),
+            (&other.disk, &mut other.start_shown, called.start_id().number),
         ] {
             if !disk.is_troubled() {
                 *shown = start.max(*shown);

@@ -3,11 +3,12 @@
 use quorate_core::entry::{Entry, Membership};
 use quorate_core::level::Level;
 use quorate_core::stored::Stored;
-use quorate_core::types::{ClusterId, EntryId, GroupId, Index, NodeId};
+use quorate_core::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId};
 use quorate_log::{DataDir, Identity, Log, LogError, LogOptions, SnapshotOptions, Wanted};
 
 use crate::disk::SimDisk;
 use crate::profile::Limits;
+use crate::rng::Rng;
 
 /// The contents of a node's opened data folder.
 pub(crate) struct Opened {
@@ -37,6 +38,13 @@ pub(crate) fn open_folder(
     let (log, stored) = Log::open(dir, LogOptions { level_max, ..options })?;
     let entries = held(&log, disk, &stored)?;
     Ok(Opened { log, stored, entries, identity })
+}
+
+/// The start id that a process would use on this disk, with 0 as its random value if it needs a new id. Does not change the disk.
+pub(crate) fn next_start(disk: &SimDisk, node: NodeId) -> Option<StartId> {
+    let dir = DataDir::open(disk.fork(Rng::new(0))).ok()?;
+    let (identity, _) = Identity::open_or_create(&dir, Wanted { cluster: CLUSTER, node }, 0).ok()?;
+    Some(identity.start())
 }
 
 /// Opens a node's log. `voters` are the initial voters, or empty for a joining node. Returns the log, the recovered state and all undamaged entries.

@@ -16,6 +16,7 @@ use crate::event::{Event, Life, Work};
 use crate::profile::SECOND_US;
 use crate::rng::Rng;
 use crate::scene::Scene;
+use crate::store;
 
 impl Member {
     /// Starts a second process of the node on the disk copy that `copy_disk` saved. The first process keeps running.
@@ -24,9 +25,9 @@ impl Member {
     /// When the copy does not open.
     pub fn start_copy(&mut self, scene: &mut Scene) -> Result<(), Violation> {
         let Some(running) = self.running.as_ref().filter(|_| self.older.is_none()) else { return Ok(()) };
-        let start = running.start_number();
-        let Some(DiskCopy { disk, start_shown, start_unseen }) = self.copy.take() else { return Ok(()) };
-        if start_unseen == Some(start) {
+        let Some(DiskCopy { disk, start_shown }) = self.copy.take() else { return Ok(()) };
+        // If the copy holds a start id that no peer had seen, both processes may use it. Peers cannot tell them apart (docs/backups.md).
+        if store::next_start(&disk, self.node) == Some(running.start_id()) {
             return Ok(());
         }
         let mut rng = Rng::new(scene.delays.next_u64());

@@ -14,9 +14,9 @@ impl Running {
         self.identity.incarnation()
     }
 
-    /// The number of the node's current start, as peers see it.
-    pub(crate) fn start_number(&self) -> u64 {
-        self.identity.start().number
+    /// The id of the node's current start, as peers see it.
+    pub(crate) fn start_id(&self) -> StartId {
+        self.identity.start()
     }
 
     /// Whether this node has recorded an incarnation for `peer`.

@@ -10,8 +10,7 @@ use crate::Load;
 use crate::embedded;
 use crate::report::Measured;
 
-/// How often each case of a comparison is measured. The cases take turns, so that other work on the machine affects
-/// them equally.
+/// The number of measurements for each side of a comparison. The sides alternate, so that other work on the machine affects them equally.
 const ROUNDS: usize = 5;
 
 /// The results of the overload benchmark, in which callers send more proposals than the cluster accepts.

@@ -100,7 +100,7 @@ impl Raft {
         }
     }
 
-    /// Records until when the leader may rely on a peer's promise of `promise_us`, given in response to heartbeat `round`.
+    /// Extends the leader's read lease. In its response to heartbeat `round`, a peer has promised not to vote for `promise_us` microseconds.
     pub(crate) fn on_promised(&mut self, from: NodeId, round: u64, promise_us: u64) {
         let (Some(lease), Some(now_us)) = (self.config.lease, self.lease_clock_us()) else { return };
         let leader = self.role.lead_mut();

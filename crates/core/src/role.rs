@@ -47,7 +47,7 @@ pub(crate) struct Leader {
     pub(crate) term_first: Index,
     /// The leadership transfer that is under way.
     pub(crate) transfer: Option<Transfer>,
-    /// The ticket of the membership change in progress, and the node that the change adds, if any.
+    /// The request for the membership change in progress: the number that identifies its caller, and the added node, if any.
     pub(crate) asker: Option<(u64, Option<NodeId>)>,
     /// The measurements by which this leader decides whether another node should lead.
     pub(crate) watch: Watch,

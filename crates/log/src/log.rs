@@ -261,9 +261,9 @@ impl<D: Disk> Log<D> {
         Ok(Durable::attest(self.written))
     }
 
-    /// Returns a length if the caller should now prepare a pre-zeroed file for the next segment ([`Spare::prepare`]). That
-    /// happens once for each segment, when it is half full, and only if batches are small. If no file is ready in time, the log
-    /// allocates one itself.
+    /// Tells the caller when to prepare a zeroed file for the next segment ([`Spare::prepare`]), and returns the size of that file. The log asks
+    /// once, when the current segment is half full, and only if batches are small. If no file is ready in time, the log allocates the file
+    /// itself.
     pub fn wants_spare(&mut self) -> Option<u64> {
         let batches = self.next_batch - self.first_batch;
         let is_due = self.end.offset >= self.segment_len / 2

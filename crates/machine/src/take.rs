@@ -26,7 +26,7 @@ const LOOKS_MAX: usize = 1_000;
 /// The largest context in the reply to a `Take` command, in bytes.
 const CONTEXT_BYTES_MAX: usize = 4 << 10;
 
-/// The instance that a `Take` command selects: its id, the number of the event, and the result of the transition.
+/// The instance that a `Take` command selects: its id, the index of the command's event in the definition, and the resulting transition.
 type Candidate = (Arc<str>, Option<u16>, Step);
 
 impl Registry {

@@ -108,7 +108,7 @@ impl Sessions {
     /// Creates empty tables of sessions and request keys.
     pub fn new(limits: SessionLimits) -> Sessions {
         assert!(limits.sessions_len_max > 0, "the session in use is always kept");
-        assert!(limits.session_replies_len_max > 0, "the reply just given is always kept");
+        assert!(limits.session_replies_len_max > 0, "a session keeps at least one reply");
         assert!(limits.keys_len_max > 0, "the key just recorded is always kept");
         Sessions { limits, ..Sessions::default() }
     }

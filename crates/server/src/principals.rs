@@ -81,7 +81,7 @@ async fn change_key(app: &App, call: &Call, key: Option<PublicKey>) -> Result<Re
     submit(app, call, name.clone(), AccessChange::Key { name, key }, true).await
 }
 
-/// The hint that tells the caller how to become the first operator.
+/// The hint for a cluster in which no user has the role `operator` yet. It tells the caller how to get that role.
 fn first_operator(call: &Call) -> String {
     let own = call.caller.as_ref().filter(|caller| !caller.is_node());
     let name = own.map_or("NAME", |caller| &caller.name);

@@ -6,7 +6,7 @@ use quorate_core::types::NodeId;
 
 use crate::event::Life;
 
-/// The nodes that have two processes.
+/// The nodes that run twice by mistake: once on the original disk, and once on a copy.
 #[derive(Debug, Default)]
 pub(crate) struct Doubles(pub(crate) BTreeMap<NodeId, Connections>);
 

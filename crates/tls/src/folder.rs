@@ -143,7 +143,7 @@ impl Default for ClientTls {
 )]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // Key exchange with P-384 is not offered. Servers would prefer it, and it costs milliseconds and another round trip.
+    // Key exchange with P-384 costs milliseconds and another round trip. Servers would choose it if they could, so it is not offered.
     provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     Arc::new(provider)
 }

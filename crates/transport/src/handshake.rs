@@ -125,11 +125,11 @@ impl Hello {
         Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, ..hello })
     }
 
-    /// Checks the caller's versions, cluster, group and node ids against the called node `local`, which speaks no
+    /// Checks the versions, cluster, group and node ids of a connecting peer. `local` is this node, which supports no
     /// version above `version_max`. Returns the version for the connection.
     ///
     /// # Errors
-    /// The refusal to answer with.
+    /// The reason why the peer is refused. It is sent to the peer.
     pub fn judge(&self, local: &Identity, version_max: u16) -> Result<u16, Refusal> {
         let caller = self.from.node;
         let node = local.node;

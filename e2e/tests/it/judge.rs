@@ -30,7 +30,8 @@ fn known_before(record: &Record, operation: &Operation) -> Option<Standing> {
     moves.max_by_key(|there| there.revision)
 }
 
-/// Asserts that the linearizability check detects one forged answer. Forges the last operation for which the closure `forge` returns an answer.
+/// Replaces one recorded answer by a wrong one, and asserts that the linearizability check fails. `forge` makes the wrong answer, or returns
+/// `None` to try the previous operation.
 fn caught(record: &Record, what: &str, forge: impl Fn(&Record, &Operation) -> Option<Answer>) {
     let forged = record.operations().iter().enumerate().rev();
     let found = forged.filter(|(_, operation)| operation.answered.is_some());

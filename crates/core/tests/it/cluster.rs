@@ -140,7 +140,7 @@ pub(crate) struct Cluster {
     read_floors: BTreeMap<u64, Index>,
 }
 
-/// Small limits, so that tests reach them. Donations are off, so that tests see the plain voting rules.
+/// A configuration with short timeouts. Voters send no missing entries to candidates (`donation`), so tests see the voting rules of plain Raft.
 pub(crate) fn small_config(node: u64) -> Config {
     Config {
         seed: node,

@@ -60,7 +60,7 @@ fn a_damaged_node_gives_a_candidate_the_entries_that_are_whole() {
     cluster.damage(2, [2]);
     cluster.step(1, Input::Campaign);
     cluster.settle();
-    assert_eq!((cluster.raft(1).role(), cluster.terms(1)[..4].len()), (Role::Leader, 4));
+    assert_eq!((cluster.raft(1).role(), &cluster.terms(1)[..4]), (Role::Leader, &[0, 1, 1, 1][..]));
     cluster.tick(60);
     assert_eq!(cluster.raft(2).status().damaged_len, 0, "and gets back what it misses");
     cluster.check_logs_match();

@@ -1,6 +1,6 @@
-//! A full disk does not stop the node. Each operation that needs space may fail; then it leaves the old files
-//! unchanged, frees the space that it took, and succeeds when it is repeated with enough space. The log still writes
-//! term and vote. The tests fail each such operation once, and cut the power after each later change and sync.
+//! A full disk does not stop the node. An operation that finds no space leaves the old files unchanged, frees the space that it took, and can be
+//! repeated. The log still writes term and vote. Each test makes one operation run out of space. Then it simulates a power loss at every
+//! following disk access.
 
 use std::io::Write;
 

@@ -572,7 +572,7 @@ impl Clients {
         }
     }
 
-    /// A read was served. It sees all commands whose answers were known when the call was made.
+    /// Checks a served read: it must see every command that was answered before the read began.
     fn on_read(&mut self, ticket: Ticket, place: u64) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
         assert!(matches!(asked.what, Ask::Read));

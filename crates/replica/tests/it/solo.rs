@@ -24,7 +24,7 @@ use quorate_replica::session::SessionLimits;
 
 use crate::applier::{Tally, envelope};
 
-/// Node 1 of a cluster. Its clock advances by a millisecond in each turn.
+/// A single replica, node 1, for which the test plays all peers. Its clock advances by a millisecond with each batch of inputs.
 pub(crate) struct Solo {
     pub(crate) replica: Replica,
     pub(crate) applier: Applier<Tally>,

@@ -16,7 +16,7 @@ pub(super) struct Moved {
     pub from: u32,
     /// Whether the node became leader in this step.
     pub elected: bool,
-    /// The leader's membership, if the node is the leader and advanced its commit index in this step.
+    /// If the node committed entries as the leader in this step: the set of members in which it counted the quorum.
     pub decided: Option<u16>,
     /// Whether the members of the cluster may change.
     pub members_change: bool,

@@ -191,7 +191,7 @@ pub enum Bug {
     TransferKeepsLease,
     /// A late TimeoutNow also cancels promises made after it was sent.
     OldWordFreesVoters,
-    /// A node votes at once after its start, although it may have promised its vote before.
+    /// A node votes at once after a restart, although a leader's lease may still rely on the node's promise not to vote.
     RestartedFollowerVotes,
     /// A leader takes proposals without a limit for uncommitted entries.
     UncommittedBytesUnbounded,

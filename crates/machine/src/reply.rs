@@ -98,7 +98,7 @@ pub struct TakenReply {
 /// The reply to `Access` and `Hook`, which change the table of principals and the table of hooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableChanged {
-    /// Whether the table was changed, or why not.
+    /// Whether the command has changed the principals or hooks, or why it has not.
     pub outcome: TableOutcome,
     /// The log index of the command.
     pub index: u64,

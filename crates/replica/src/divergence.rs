@@ -20,7 +20,7 @@ pub struct StateMark {
     pub hash: u64,
 }
 
-/// The distance between two state marks, in entries. It must be the same on all nodes, or there would be nothing to compare.
+/// The nodes compare their state hashes each time after this many entries. The number must be the same on all nodes.
 pub const STATE_MARK_EVERY: u64 = 64;
 
 /// How far a peer's state mark may be from this node's newest mark, counted in marks (32,768 entries). More distant marks are ignored.

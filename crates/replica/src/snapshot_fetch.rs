@@ -29,7 +29,7 @@ pub(crate) struct Fetch {
     pub(crate) known: Option<(SnapshotName, u64)>,
     /// The first piece that is not stored.
     stored: u64,
-    /// The first piece that has not arrived. Invariant: at least `stored`.
+    /// All snapshot pieces below this number have arrived. Invariant: `come >= stored`.
     come: u64,
     /// Snapshot pieces that wait for an earlier piece to arrive, by piece number. Invariant: each piece was requested.
     parked: BTreeMap<u64, Bytes>,

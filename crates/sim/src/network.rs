@@ -336,7 +336,7 @@ impl Network {
         self.len_max_to = Some((to, len_max));
     }
 
-    /// Whether some node gets no large messages.
+    /// Whether the network drops large messages to some node.
     pub fn is_limited(&self) -> bool {
         self.len_max_to.is_some()
     }

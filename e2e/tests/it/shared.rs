@@ -18,7 +18,7 @@ use crate::history::{EVENTS, Process, Recorder, standing, told_of_creation, told
 use crate::load::{connect, connect_with, pause, with_key};
 use crate::random::Random;
 
-/// The number of shared instances at a time: few, so that clients use the same ones.
+/// How many instances the clients share. The number is small, so that clients often change the same instance.
 const SLOTS: usize = 3;
 /// The number of calls before a shared instance is replaced by a new one, so that its history stays short.
 const CALLS_LEN: u64 = 400;

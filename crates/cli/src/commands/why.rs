@@ -75,7 +75,7 @@ pub(crate) async fn why(output: &mut Output, common: &Common) -> Result<Exit, Fa
     })
 }
 
-/// The main figures of a cluster without problems.
+/// Formats the summary for a healthy cluster: its leader, its size, the commit index and the fsync time.
 fn figures(status: &ClusterStatus) -> String {
     let leader = status.members.iter().find(|member| status.leader == Some(member.id));
     let (commit, p99) = leader.map_or((0, 0), |leader| (leader.commit, leader.fsync_p99_us.unwrap_or(0)));

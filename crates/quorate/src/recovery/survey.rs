@@ -34,7 +34,7 @@ pub struct Found {
     pub(super) timestamp_ms: u64,
     /// The cluster's uptime (its total time with a leader) as recorded in the last entry, in milliseconds.
     pub(super) uptime_ms: u64,
-    /// The cluster that an earlier recovery created from this folder.
+    /// Set if an earlier recovery has given up this folder's cluster. The value names the new cluster that replaced it.
     pub given_up: Option<GivenUp>,
     pub(super) log: Log<Overlay<RealDisk>>,
     pub(super) stored: Stored,

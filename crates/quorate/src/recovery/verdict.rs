@@ -245,8 +245,8 @@ mod tests {
         Voice { node: NodeId::new(node), last: EntryId::new(last.0, last.1), membership, whole: true }
     }
 
-    /// Asserts that the surviving nodes can elect `leader` (0 for none). `missing` is the expected list of lost voters if
-    /// acknowledged writes may be lost, and empty otherwise.
+    /// Asserts that the surviving nodes can elect `leader` (0 for none). Also checks the warning about possible data loss: it must name the
+    /// voters in `missing`. An empty list means no warning.
     fn check(voices: &[Voice], leader: u64, missing: &[u64]) {
         let found = match check_voices(voices) {
             Err(Refusal::QuorumIsHere { leader, .. }) => leader.get(),

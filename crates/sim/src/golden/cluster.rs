@@ -585,7 +585,7 @@ fn describe_members(members: &Membership) -> String {
     text
 }
 
-/// Formats the result of a membership change or leadership transfer. `Done` with the id of `leader` means a transfer to the leader itself.
+/// Formats the result of a membership change or leadership transfer. `leader` is the node that received the request.
 fn describe_end(leader: NodeId, end: &ClusterEnd) -> String {
     match end {
         ClusterEnd::Done { node } if *node == Some(leader) => format!("{leader} leads already"),

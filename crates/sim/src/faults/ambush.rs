@@ -33,7 +33,7 @@ enum Trap {
     WallClocks,
     /// When the leader is isolated, its process and its ticks also pause, for at least as long as a voter's lease promise lasts.
     Pause,
-    /// When the leader is isolated, a voter that supports its lease crashes and restarts at once.
+    /// Just before the leader is isolated, a voter that supports its lease crashes and restarts at once.
     Restart,
     /// The leader starts a leadership transfer that times out. Its `TimeoutNow` is delayed, and reaches the successor when the leader is isolated.
     LateWord,
@@ -213,6 +213,14 @@ impl Ambush {
                 self.end(scene, members);
                 return false;
             }
+            if self.has(Trap::Restart) {
+                // The voter must reconnect before the isolation. Otherwise it waits for the leader's handshake until the lease is over.
+                self.traps.retain(|trap| *trap != Trap::Restart);
+                members.get_mut(&self.bare[0]).expect("it plays a part").crash(scene, false);
+                scene.after(1, Event::Restart(self.bare[0]));
+                scene.after(RECONNECT_US, Event::Ambush);
+                return true;
+            }
             self.cut(scene, members);
             scouts.begin();
         } else if self.looks_left == 0 || !leads {
@@ -277,11 +285,6 @@ impl Ambush {
             member.pause(until_us);
             member.set_clock(scene, until_us, member.clock_per_mille());
         }
-        if self.has(Trap::Restart) {
-            let node = self.bare[0];
-            members.get_mut(&node).expect("it plays a part").crash(scene, false);
-            scene.after(1 + self.rng.below(self.promise_us / 8), Event::Restart(node));
-        }
     }
 
     /// Makes a node that is cut off from the leader start an election, usually the node with the longest log. If there is a
@@ -339,6 +342,9 @@ const WRITTEN: &str = "ambush: the first one was asked after a write of another"
 const LOOKS_IN_PROMISE: u64 = 40;
 /// The maximum number of reads with which an isolated leader is probed.
 const LOOKS_MAX: u64 = 120;
+
+/// The time that a restarted node needs for its handshakes with all peers, in microseconds.
+const RECONNECT_US: u64 = 2_100;
 
 /// The slowest and the fastest tick rate, in thousandths of true time.
 const SLOW_PER_MILLE: u64 = 500;

@@ -321,7 +321,7 @@ where
         let (end, ended) = (CancellationToken::new(), CancellationToken::new());
         let _ended = ended.clone().drop_guard();
         let connection = Accepted { number, end: end.clone(), ended, is_member };
-        let older = shared.register(peer, lane, connection);
+        let Ok(older) = shared.register(peer, lane, connection) else { return };
         let since = Instant::now();
         // Log the connection only once it has lasted for `BRIEF`. A peer that refuses this node reconnects twice a second, which would fill the log.
         let told = async {
@@ -516,8 +516,19 @@ impl ListenerState {
 
     /// Registers an accepted connection, and closes the previous connection of the same peer and lane, which the peer no longer uses. Also closes the
     /// oldest connection if a connection limit is exceeded. Returns a `CancellationToken` that is cancelled once the previous connection has ended.
-    fn register(&self, peer: NodeId, lane: Lane, connection: Accepted) -> Option<CancellationToken> {
+    ///
+    /// # Errors
+    /// If the peer already has a newer connection, whose handshake was faster.
+    fn register(
+        &self,
+        peer: NodeId,
+        lane: Lane,
+        connection: Accepted,
+    ) -> Result<Option<CancellationToken>, LinkError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.connections.get(&(peer, lane)).is_some_and(|current| current.number > connection.number) {
+            return Err(LinkError::Replaced);
+        }
         let older = state.connections.insert((peer, lane), connection);
         if let Some(older) = &older {
             older.end.cancel();
@@ -525,7 +536,7 @@ impl ListenerState {
         let config = &self.endpoint.config;
         state.end_oldest(config.strangers_max, |connection| !connection.is_member);
         state.end_oldest(config.connections_max, |_| true);
-        older.map(|older| older.ended)
+        Ok(older.map(|older| older.ended))
     }
 
     fn unregister(&self, peer: NodeId, lane: Lane, number: u64) {

@@ -331,3 +331,20 @@ async fn a_connection_is_closed_when_the_node_wants_it() {
     assert!(!listener.close(NodeId::new(1)), "there is none any more");
     two.stopped().await;
 }
+
+/// Regression test: an older connection whose handshake ended late replaced the newer connection, which the peer was using.
+#[tokio::test]
+async fn a_late_handshake_does_not_replace_a_newer_connection() {
+    let mut two = Node::new(identity(2), config());
+    let listener = two.listen().await;
+    let mut older = TcpStream::connect(listener.local_addr()).await.expect("the node listens");
+    let (mut newer, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;
+    older.write_all(&hello(identity(1), 2).encode()).await.expect("the listener reads");
+    tokio::select! {
+        () = closed(&mut older) => {}
+        () = closed(&mut newer) => panic!("the newer connection was closed"),
+    }
+    newer.write_all(&bytes_of(&[frame(1, "newer")])).await.expect("accepted");
+    assert_eq!(two.frames().await, (NodeId::new(1), vec![frame(1, "newer")]));
+    two.stopped().await;
+}

@@ -21,6 +21,8 @@ pub(super) struct Greeted {
     accepted_by: BTreeSet<NodeId>,
     /// Whether the node was warned that its disk is outdated: by a refused handshake, or by a heartbeat that refers to an entry that it has lost.
     is_told: bool,
+    /// Whether the node has marked itself as behind since the last warning.
+    has_reacted: bool,
     /// Set if a heartbeat in the current turn shows that the node has lost an acknowledged entry: the heartbeat's term, and the entry.
     lost: Option<(Term, EntryId)>,
 }
@@ -33,12 +35,12 @@ impl Greeted {
             && envelope.term >= raft.term()
             && let Some(id) = scene.checks.lost_by(raft.node(), envelope.from, envelope.term, round)
         {
-            self.is_told = true;
+            (self.is_told, self.has_reacted) = (true, false);
             self.lost = Some((envelope.term, id));
         } else if let Input::Linked { peer, .. } = input {
             self.accepted_by.insert(*peer);
         } else if let Input::OlderStart { .. } = input {
-            self.is_told = true;
+            (self.is_told, self.has_reacted) = (true, false);
         } else if let Input::Tick { elapsed } = input {
             self.ticks += elapsed;
         }
@@ -49,6 +51,7 @@ impl Greeted {
     /// # Errors
     /// When a leader has named an entry that the node does not hold, and the node does not know that it is behind.
     pub(super) fn check_noticed(&mut self, scene: &Scene, raft: &Raft) -> Result<(), Violation> {
+        self.has_reacted |= raft.is_behind();
         // Skip the check if the term has changed: a newer leader may have truncated the entry.
         let Some((_, id)) = self.lost.take().filter(|(term, _)| *term == raft.term()) else { return Ok(()) };
         if raft.is_behind() || !scene.checks.lacks(raft.node(), id) {
@@ -73,7 +76,9 @@ impl Greeted {
             return Ok(false);
         }
         let what = || format!("{} votes for {candidate} in {term}: {}", raft.node(), raft.status());
-        if self.is_told {
+        // A node that has caught up has all its entries again. But it cannot learn of its old votes in terms that its leader has not reached.
+        let has_caught_up = self.has_reacted && !scene.checks.is_older_copy(raft.node());
+        if self.is_told && !has_caught_up {
             let rule = "a node that holds less than it acknowledged does not vote";
             return Err(Violation::safety(rule, what()));
         }

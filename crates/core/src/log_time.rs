@@ -5,6 +5,7 @@
 //! own the leader computes the time that a quorum has reached. If only a minority of the clocks is wrong, this time lies between two
 //! correct clocks. The timestamp of an entry is the leader's clock, limited to within
 //! [`Config::clock_skew_max_ms`](crate::config::Config::clock_skew_max_ms) of that time, and at least the timestamp of the entry before.
+//! After a pause the clock readings are old, and the timestamp may be ahead of them by their age.
 //!
 //! A new leader starts with the clocks of its voters. If they do not know the time, its entries count on from the timestamp of
 //! the entry before until a quorum has shown its clocks. No leader steps down and no request is refused because of clocks. While the log is

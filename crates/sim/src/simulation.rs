@@ -264,7 +264,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Applies one command to a user's state machine, and checks the codecs, the snapshot and the invariant.
+/// Applies one command to a user's state machine, or calls `wake` for `None`. Checks the codecs, the snapshot and the invariant.
 fn apply<S: StateMachine>(
     machine: &mut S,
     context: &Context,

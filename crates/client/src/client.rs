@@ -290,7 +290,7 @@ impl Client {
         true
     }
 
-    /// Records that the endpoint at `position` answered a call. Other endpoints that got the same call and have not answered yet count as failed.
+    /// Records that the endpoint at `position` answered a call. Endpoints that got the same call earlier and have not answered count as failed.
     fn on_won(&self, position: usize, leads: Option<bool>, in_flight: &InFlight<'_>) {
         let now = self.shared.started.elapsed();
         let mut knowledge = self.knowledge();
@@ -302,7 +302,7 @@ impl Client {
             None => {}
         }
         knowledge.failures.remove(&position);
-        for silent in in_flight.positions() {
+        for silent in in_flight.overtaken() {
             knowledge.endpoints.on_failure(silent, now);
         }
     }

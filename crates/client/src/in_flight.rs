@@ -16,7 +16,10 @@ type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;
 /// The attempts of one call that still wait for an answer. Dropping this value cancels them.
 #[derive(Default)]
 pub(crate) struct InFlight<'a> {
+    /// The open attempts, oldest first, each with the index of its endpoint in the endpoint list.
     attempts: Vec<(usize, Attempt<'a>)>,
+    /// How many of the open attempts began before the attempt that ended last.
+    overtaken_len: usize,
 }
 
 impl<'a> InFlight<'a> {
@@ -29,9 +32,9 @@ impl<'a> InFlight<'a> {
         self.attempts.push((position, Box::pin(attempt)));
     }
 
-    /// The positions of the endpoints that have not answered yet.
-    pub(crate) fn positions(&self) -> impl Iterator<Item = usize> + '_ {
-        self.attempts.iter().map(|(position, _)| *position)
+    /// The indices of the endpoints that are slower than the endpoint whose attempt ended last: they were asked earlier and have not answered.
+    pub(crate) fn overtaken(&self) -> impl Iterator<Item = usize> + '_ {
+        self.attempts.iter().take(self.overtaken_len).map(|(position, _)| *position)
     }
 
     /// Waits for the first attempt that ends. If there is no attempt, this never returns.
@@ -39,12 +42,29 @@ impl<'a> InFlight<'a> {
         poll_fn(|context| {
             for at in 0..self.attempts.len() {
                 if let Poll::Ready(ended) = self.attempts[at].1.as_mut().poll(context) {
-                    drop(self.attempts.swap_remove(at));
+                    drop(self.attempts.remove(at));
+                    self.overtaken_len = at;
                     return Poll::Ready(ended);
                 }
             }
             Poll::Pending
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Endpoint, FailureKind, InFlight};
+
+    /// Regression test: after a slow answer of the first endpoint, the client counted a failure for an endpoint that it had only just asked.
+    #[tokio::test]
+    async fn only_earlier_attempts_are_overtaken() {
+        let mut in_flight = InFlight::default();
+        in_flight.push(7, std::future::pending());
+        in_flight.push(3, async { (3, Endpoint::parse("a:1").unwrap(), Err(FailureKind::NoListener)) });
+        in_flight.push(5, std::future::pending());
+        assert_eq!(in_flight.next().await.0, 3);
+        assert_eq!(in_flight.overtaken().collect::<Vec<_>>(), [7]);
     }
 }

@@ -36,11 +36,12 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
     let found = fields.get_u32_le();
     let body_len = fields.get_u32_le() as usize;
     let checksum = fields.get_u32_le();
-    if found > FORMAT_VERSION {
-        return Err(LogError::NewerFormat { file: name.to_owned(), found, max: FORMAT_VERSION });
-    }
     if fields.len() != body_len || checksum_of(&bytes[..HEAD_LEN - 4], fields) != checksum {
         return Err(LogError::corrupt(name, 0, "the checksum of the file does not match"));
+    }
+    // Check the version after the checksum, so that a damaged version number is reported as damage and not as a newer format.
+    if found > FORMAT_VERSION {
+        return Err(LogError::NewerFormat { file: name.to_owned(), found, max: FORMAT_VERSION });
     }
     Ok(Some(fields.to_vec()))
 }

@@ -107,12 +107,12 @@ fn open_all(disk: &SimDisk) -> Option<Stored> {
             assert!(!created && identity.incarnation() == 77);
             assert_eq!(identity.known_incarnation(quorate_core::types::NodeId::new(2)), Some(22));
         }
-        Err(LogError::Corrupt { .. } | LogError::NewerFormat { .. }) => return None,
+        Err(LogError::Corrupt { .. }) => return None,
         Err(error) => panic!("{error}"),
     }
     match Log::open(dir, options(SEGMENT_BYTES)) {
         Ok((_, stored)) => Some(stored),
-        Err(LogError::Corrupt { .. } | LogError::NewerFormat { .. }) => None,
+        Err(LogError::Corrupt { .. }) => None,
         Err(error) => panic!("{error}"),
     }
 }

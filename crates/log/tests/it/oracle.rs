@@ -108,7 +108,7 @@ impl Truth {
         };
         let (identity, created, log, stored) = match opened() {
             Ok(opened) => opened,
-            Err(LogError::Corrupt { .. } | LogError::NewerFormat { .. } | LogError::OtherCluster { .. }) => {
+            Err(LogError::Corrupt { .. } | LogError::OtherCluster { .. }) => {
                 return Ok(None);
             }
             Err(error) => return Err(format!("neither opened nor refused: {error}")),

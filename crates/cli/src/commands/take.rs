@@ -105,6 +105,15 @@ pub(crate) async fn delete(context: &mut Context, arguments: DeleteArgs) -> Resu
     let (machine, id) = target::split(&target)?;
     let (key, options) = repetition.options();
     let Some(id) = id else {
+        if force {
+            let hint = format!(
+                "name an instance as {machine}/ID, or leave out --force to delete a machine that has no instances"
+            );
+            return Err(Failure::usage(format!(
+                "--force deletes only an instance, but `{target}` names a machine"
+            ))
+            .hint(hint));
+        }
         return delete_machine(context, &machine, &options).await.map_err(|failure| with_key(failure, &key));
     };
     let deletion = match context.client.delete(&machine, &id, reason.as_deref(), &options).await {

@@ -47,6 +47,7 @@ fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
         (&["propose", "a/b"], "EVENT"),
         (&["propose", "a/b", "start", "--to", "Running"], "cannot be used with"),
         (&["propose", "a", "start"], "names a machine, but no instance"),
+        (&["delete", "a", "--force", "--reason", "test"], "--force deletes only an instance"),
         (&["propose", "a/", "start"], "an id is empty"),
         (&["propose", "a/ \u{a0}", "start"], "an id consists of blanks only"),
         (&["propose", "/b", "start"], "a name is empty"),

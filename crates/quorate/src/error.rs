@@ -1,8 +1,10 @@
 //! Why a node does not start, and why a running node stopped. Both are for operators: what happened, where, and what
 //! to do.
 
+use std::io;
 use std::path::PathBuf;
 
+use quorate_core::types::EntryId;
 use quorate_log::error::LogError;
 
 /// Why a node does not start. Nothing was changed on the disk, unless the variant says so.
@@ -17,7 +19,7 @@ pub enum StartError {
         /// The address on which the node tried to listen.
         address: String,
         /// The error of the operating system.
-        source: std::io::Error,
+        source: io::Error,
     },
     /// The data directory cannot be used: it is in use, not writable, belongs to another node or cluster, was written
     /// by a newer binary, or is damaged.
@@ -34,7 +36,7 @@ pub enum StartError {
         /// The resource that was refused.
         what: &'static str,
         /// The error of the operating system.
-        source: std::io::Error,
+        source: io::Error,
     },
 }
 
@@ -69,6 +71,9 @@ pub enum NodeError {
     /// it applied or installed the newer data, so nothing is lost. Start the node with the same binary as the other nodes.
     #[error("the binary of this node is too old, so the node stopped: {0}")]
     TooNew(String),
+    /// `StateMachine::restore` returned an error for an intact snapshot from a peer. Start the binary that wrote the snapshot, or correct `restore`.
+    #[error("the state machine refused a snapshot, so the node stopped: {0}")]
+    Restore(String),
     /// The state of this node differs from that of a quorum after the same entries, and must not be used. Start the
     /// node again: it applies its log again. If the states differ again, `apply` depends on something that is not
     /// replicated (a clock, random numbers, the order of a hash map, a file), or the binaries differ. If a snapshot holds the wrong state,
@@ -107,6 +112,20 @@ pub enum NodeError {
 #[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
 pub(crate) fn failed(error: LogError) -> NodeError {
     NodeError::Disk(error.to_string())
+}
+
+/// Classifies an error that occurred while the state was restored from the snapshot that ends with the entry `last`.
+pub(crate) fn not_restored(last: EntryId, error: &io::Error) -> LogError {
+    let file = format!("the snapshot up to {last}");
+    if error.kind() == io::ErrorKind::Unsupported {
+        return LogError::StateUnreadable { file, what: error.to_string() };
+    }
+    // An error of the operating system or of the log means that the file could not be read. Any other error comes from `StateMachine::restore`.
+    if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
+        return LogError::Corrupt { file, offset: 0, what: format!("the state cannot be read: {error}") };
+    }
+    let advice = "Start the binary that wrote the snapshot, or correct `StateMachine::restore`";
+    LogError::StateUnreadable { file, what: format!("the state cannot be restored: {error}. {advice}") }
 }
 
 /// Why there is no status of a member.

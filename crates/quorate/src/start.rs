@@ -36,7 +36,7 @@ use crate::backup::BackupSource;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::directory::Directory;
-use crate::error::StartError;
+use crate::error::{StartError, not_restored};
 use crate::inbox_budget::InboxBudget;
 use crate::known_peers::{KnownPeers, random_u128};
 use crate::mail::Mail;
@@ -322,19 +322,7 @@ fn restore<S: StateMachine>(
     let Some(found) = SnapshotFile::newest(disk, options)? else { return Ok(None) };
     let (name, meta) = (found.name(), found.meta().clone());
     let restored = applier.restore(&meta, &mut found.into_reader());
-    restored.map_err(|error| {
-        let file = format!("the snapshot up to {}", meta.last);
-        if error.kind() == std::io::ErrorKind::Unsupported {
-            return LogError::StateUnreadable { file, what: error.to_string() };
-        }
-        // The snapshot's checksums were verified when the log was opened. So report disk damage only if reading the file
-        // failed; any other error comes from `StateMachine::restore`.
-        if error.raw_os_error().is_none() && !error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
-            let what = format!("the state cannot be restored: {error}. Start the binary that wrote the snapshot, or correct `StateMachine::restore`");
-            return LogError::StateUnreadable { file, what };
-        }
-        LogError::Corrupt { file, offset: 0, what: format!("the state cannot be read: {error}") }
-    })?;
+    restored.map_err(|error| not_restored(meta.last, &error))?;
     Ok(Some(name))
 }
 

@@ -140,6 +140,7 @@ fn worst(causes: Vec<Result<(), NodeError>>) -> NodeError {
         NodeError::Panicked { .. } => 0,
         NodeError::Diverged { .. }
         | NodeError::TooNew(_)
+        | NodeError::Restore(_)
         | NodeError::Superseded { .. }
         | NodeError::Disk(_)
         | NodeError::Behind { .. } => 1,

@@ -18,7 +18,7 @@ use quorate_replica::state_machine::StateMachine;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::Clock;
-use crate::error::{NodeError, failed};
+use crate::error::{NodeError, failed, not_restored};
 use crate::mail::{AppliedPosition, Mail, ReadMail, report};
 use crate::metrics::Metrics;
 use crate::peers::{Peers, Unsent};
@@ -345,7 +345,10 @@ impl<S: StateMachine> ApplierWorker<S> {
             if error.kind() == std::io::ErrorKind::Unsupported {
                 return NodeError::TooNew(error.to_string());
             }
-            NodeError::Disk(format!("cannot restore the snapshot up to {last}: {error}"))
+            match not_restored(last, &error) {
+                error @ LogError::StateUnreadable { .. } => NodeError::Restore(error.to_string()),
+                error => failed(error),
+            }
         })?;
         tracing::info!(last = %last, "restored a peer's snapshot");
         report(&self.inbox, Mail::Done(self.applier.restored()));

@@ -119,14 +119,7 @@ async fn an_older_binary_says_that_the_snapshot_on_its_disk_is_too_new_and_chang
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_binary_does_not_fetch_a_snapshot_that_is_too_new() {
     let (cluster, node) = one_at_level_two().await;
-    let socket = cluster.socket();
-    let address = socket.local_addr().expect("it is bound").to_string();
-    let id = bounded(node.add_member(&address, None, false, None)).await.expect("it is added");
-    socket.set_nonblocking(true).expect("a socket that does not block");
-    let builder = Node::builder(cluster.folder(id)).id(id).joins(node.cluster_id()).listen_on(socket);
-    let older = builder.config(cluster.config.clone()).start(Before(Words::default())).await;
-    let older = older.expect("its folder is empty");
-    let said = bounded(older.stopped()).await.to_string();
+    let (id, said) = join_until_stopped(&cluster, &node, Before(Words::default())).await;
     assert!(said.contains("feature level 2") && said.contains("newer binary"), "{said}");
     assert!(said.contains("nothing is wrong with"), "{said}");
     let left = std::fs::read_dir(cluster.folder(id).join("snapshot")).expect("a folder").count();
@@ -165,4 +158,27 @@ async fn an_error_of_restore_is_no_damage_of_the_disk() {
     let said = started.map(drop).expect_err("it cannot read its state").to_string();
     assert!(said.contains("missing field") && said.contains("StateMachine::restore"), "{said}");
     assert!(!said.contains("damaged") && !said.contains("replace"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_of_restore_for_the_snapshot_of_a_peer_is_no_failure_of_the_disk() {
+    let (cluster, node) = one_at_level_two().await;
+    let (_, said) = join_until_stopped(&cluster, &node, Changed).await;
+    assert!(said.contains("missing field") && said.contains("StateMachine::restore"), "{said}");
+    assert!(!said.contains("disk failed"), "{said}");
+}
+
+/// Adds a node that runs `machine` to the cluster, and waits until that node stops. Returns its id and its error message.
+async fn join_until_stopped<S: StateMachine>(
+    cluster: &Cluster,
+    leader: &Node<Words>,
+    machine: S,
+) -> (u64, String) {
+    let socket = cluster.socket();
+    let address = socket.local_addr().expect("it is bound").to_string();
+    let id = bounded(leader.add_member(&address, None, false, None)).await.expect("it is added");
+    socket.set_nonblocking(true).expect("a socket that does not block");
+    let builder = Node::builder(cluster.folder(id)).id(id).joins(leader.cluster_id()).listen_on(socket);
+    let joined = builder.config(cluster.config.clone()).start(machine).await.expect("its folder is empty");
+    (id, bounded(joined.stopped()).await.to_string())
 }

@@ -43,8 +43,7 @@ pub(crate) async fn authorize(
     let decided = identified.and_then(|(caller, unknown)| match unknown {
         None if caller.may(role, machine.as_deref()) => Ok(caller),
         None => Err(forbidden(&caller, role, machine.as_deref())),
-        // The caller has a certificate, but its roles could not be read (e.g. no leader). Allow reads such as the cluster status, for diagnosis.
-        Some(_) if role == Role::Reader && machine.is_none() => Ok(caller),
+        Some(_) if role == Role::Reader && DIAGNOSIS.contains(&pattern) => Ok(caller),
         Some(error) => Err(Failure::read(&error)),
     });
     let refused = decided.as_ref().is_err_and(|failure| {
@@ -87,12 +86,16 @@ async fn identify(
         Ok(table) => table,
         Err(error) => return Ok((Caller { name, grants: Vec::new(), token: None }, Some(error))),
     };
-    if everyone_operates(app, &table) {
-        return operator(name);
+    Ok((Caller { grants: certificate_grants(app, &table, &name), name, token: None }, None))
+}
+
+/// The roles that the table of principals gives to the client certificate with this name.
+fn certificate_grants(app: &App, table: &Principals, name: &str) -> Vec<Grant> {
+    if everyone_operates(app, table) {
+        return vec![Grant::operator()];
     }
-    let principal = table.get(&name).filter(|principal| principal.token.is_none());
-    let grants = principal.map(|found| found.grants.clone()).unwrap_or_default();
-    Ok((Caller { name, grants, token: None }, None))
+    let principal = table.get(name).filter(|principal| principal.token.is_none());
+    principal.map(|found| found.grants.clone()).unwrap_or_default()
 }
 
 /// Whether every client certificate has the role operator. That is the case while `access.operators` and the table of principals are empty.
@@ -128,12 +131,27 @@ pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     Ok(table)
 }
 
-/// Checks during a stream that the caller's bearer token is still valid and has the same roles.
-/// True for a caller without a token: `accept.rs` closes the connection if a certificate becomes invalid.
-pub(crate) async fn is_valid(app: &App, caller: Option<&Caller>) -> bool {
-    let Some((caller, token)) = caller.and_then(|caller| Some((caller, caller.token?))) else { return true };
-    let table = table(app).await;
-    table.is_ok_and(|table| table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants))
+/// Checks that the caller of an open stream still has the roles with which it opened the stream.
+pub(crate) async fn recheck(app: &App, caller: Option<&Caller>) -> Result<(), Failure> {
+    let Some(caller) = caller else { return Ok(()) };
+    let is_unchanged = match caller.token {
+        Some(token) => {
+            let table = table(app).await.map_err(|error| Failure::read(&error))?;
+            table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants)
+        }
+        None if caller.is_node() || app.access.operators.contains(&caller.name) => true,
+        None => {
+            // Use this node's copy of the table without asking the leader, so that an election does not end the streams of certificate holders.
+            let table = app.node.read_stale(Registry::principals).await;
+            let table = table.map_err(|error| Failure::read(&error))?.value;
+            certificate_grants(app, &table, &caller.name) == caller.grants
+        }
+    };
+    let changed = || {
+        let what = format!("{} was revoked, or has other roles now", caller.name);
+        Failure::new(ProblemCode::Unauthenticated, what, "connect again")
+    };
+    is_unchanged.then_some(()).ok_or_else(changed)
 }
 
 /// Waits until the change of the principals at log index `index` is in effect on all nodes.
@@ -190,6 +208,9 @@ fn unauthenticated(detail: &str) -> Failure {
 }
 
 const NO_CREDENTIALS: &str = "this node answers clients that show a certificate or a token";
+/// The routes that any client certificate may read while the node cannot find out its roles, for example without a leader.
+/// Operators need these routes to diagnose such an outage.
+const DIAGNOSIS: [&str; 3] = ["/v1/cluster", "/metrics", "/v1/access"];
 const SCHEME: &str = "Bearer ";
 /// How long a node uses its table of principals before it confirms with the leader that the table is current.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(1);
@@ -199,3 +220,37 @@ const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The interval for polling whether all nodes have applied a change of the principals.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::access::Grant;
+    use quorate_machine::{AccessChange, Command, Hash, Principal};
+
+    use super::recheck;
+    use crate::caller::Caller;
+    use crate::routes::tests::Guarded;
+
+    /// Regression test: a client with a certificate kept its roles in an open stream after an operator had revoked them.
+    #[tokio::test]
+    async fn an_open_stream_ends_when_its_caller_loses_its_roles() {
+        let guarded = Guarded::start(&[Grant::operator()], 3).await;
+        let app = &guarded.app;
+        let change = async |change| app.node.propose(Command::Access(change)).await.unwrap();
+        let grants = |role: &str| vec![role.parse::<Grant>().unwrap()];
+        for (name, token) in [("by-token", Some(Hash([7; 32]))), ("by-certificate", None)] {
+            let add = |role| {
+                let principal = Principal { token, grants: grants(role), key: None };
+                AccessChange::Add { name: name.to_owned(), principal }
+            };
+            let caller = Caller { name: name.to_owned(), grants: grants("proposer"), token };
+            change(add("proposer")).await;
+            assert!(recheck(app, Some(&caller)).await.is_ok(), "{name} has its role");
+            change(AccessChange::Revoke { name: name.to_owned() }).await;
+            assert!(recheck(app, Some(&caller)).await.is_err(), "{name} is revoked");
+            change(add("reader")).await;
+            assert!(recheck(app, Some(&caller)).await.is_err(), "{name} has a lower role");
+        }
+        let node = Caller { name: "node 2".to_owned(), grants: vec![Grant::operator()], token: None };
+        assert!(recheck(app, Some(&node)).await.is_ok(), "a node needs no entry in the table");
+    }
+}

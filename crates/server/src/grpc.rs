@@ -308,9 +308,9 @@ async fn watch(
                     },
                     Err(end) => Err(status(&problem(&end))),
                 },
-                _ = beat.tick() => match access::is_valid(&app, call.caller.as_deref()).await {
-                    true => continue,
-                    false => Err(Status::unauthenticated("the token was revoked")),
+                _ = beat.tick() => match access::recheck(&app, call.caller.as_deref()).await {
+                    Ok(()) => continue,
+                    Err(failure) => Err(status(&failure.into_problem())),
                 },
                 () = app.stopping.cancelled() => Err(Status::unavailable("this node stops")),
                 () = sender.closed() => return,

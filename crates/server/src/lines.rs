@@ -97,7 +97,7 @@ pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure
 }
 
 impl Intake {
-    /// Submits lines of a batch. Waits while too many lines are unanswered. Returns false if the client has disconnected or its token is invalid.
+    /// Submits lines of a batch. Waits while too many lines are unanswered. Returns false if the client has disconnected or has lost its roles.
     pub(crate) async fn take(
         &mut self,
         lines: impl IntoIterator<Item = (Result<BatchLine, Failure>, Held)>,
@@ -112,12 +112,10 @@ impl Intake {
         for (lane, command, held) in checked {
             let Ok(place) = self.slots.reserve().await else { return false };
             let refused = |answer| Slot::Answered(Box::new(answer));
-            // Recheck the caller's bearer token after `reserve`, not before: a client that reads no answers can make `reserve` wait for long.
+            // Recheck the caller's roles after `reserve`, not before: a client that reads no answers can make `reserve` wait for long.
             if self.checked.elapsed() > CHECK_INTERVAL {
                 self.checked = Instant::now();
-                if !access::is_valid(&self.lanes.app, self.caller.as_deref()).await {
-                    let what = "the token was revoked, or has other roles now";
-                    let failure = Failure::new(ProblemCode::Unauthenticated, what, "connect again");
+                if let Err(failure) = access::recheck(&self.lanes.app, self.caller.as_deref()).await {
                     place.send(refused(BatchAnswer::Problem(failure.into_problem())));
                     return false;
                 }

@@ -488,7 +488,7 @@ pub(crate) mod tests {
     /// A server whose clients must identify themselves. The token of each principal is its name.
     pub(crate) struct Guarded {
         pub(crate) server: RunningServer,
-        app: App,
+        pub(crate) app: App,
         /// If set, all requests are made as this principal, and their tokens are ignored.
         caller: Option<Caller>,
         _directory: TempDir,
@@ -681,6 +681,10 @@ pub(crate) mod tests {
             }
         };
         tokio::join!(stop, refused);
+        // An open stream ends too. Its client must be told to retry, not that its token was revoked.
+        let caller = Caller { name: "p0".to_owned(), grants: vec![Grant::operator()], token };
+        let ended = crate::access::recheck(&guarded.app, Some(&caller)).await.unwrap_err();
+        assert_eq!(ended.code(), quorate_api::problem::ProblemCode::NoLeader);
         guarded.server.shutdown_with_all().await;
     }
 

@@ -13,7 +13,7 @@ use quorate_machine::{FeedEvent, QueryError};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use crate::access::is_valid;
+use crate::access::recheck;
 use crate::app::App;
 use crate::call::Call;
 use crate::caller::Caller;
@@ -40,7 +40,7 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     Ok(Parts { parts, left: None, exchange, patience }.answer("text/event-stream"))
 }
 
-/// Sends events until the client disconnects, its token is revoked, or the feed no longer keeps its next event.
+/// Sends events until the client disconnects, its roles are revoked, or the feed no longer keeps its next event.
 async fn send(
     app: App,
     mut reader: Reader,
@@ -73,7 +73,7 @@ async fn send(
             },
             () = tokio::task::yield_now(), if !part.is_empty() => None,
             _ = beat.tick() => {
-                if !is_valid(&app, caller.as_deref()).await {
+                if recheck(&app, caller.as_deref()).await.is_err() {
                     return;
                 }
                 reader.pass();

@@ -1,11 +1,13 @@
 //! Principals with tokens and certificates, and their roles.
 
 use std::cell::Cell;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use crate::cli::{Run, program, quorate};
 use crate::cluster::Dev;
+use crate::deploy::status;
 use crate::recover::Server;
 
 /// Runs the program with a token against one node. The folder `ca` has only the certificate of the authority.
@@ -53,6 +55,33 @@ fn a_revoked_token_is_refused_by_the_other_nodes_at_once() {
         with_token(&secret, node, &ca, &["get", "lifecycle/a"]).check(1, &["err:the token is not valid"]);
     }
     token(&["revoke", "dev"]).check(3, &["err:would have no operator"]);
+}
+
+/// Regression test: a node that could not read the roles of a certificate served requests for data as if the client had no roles.
+#[test]
+fn a_node_without_a_leader_shows_a_certificate_its_status_but_no_data() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    for arguments in [&["init"][..], &["node", "1"], &["client", "ann"]] {
+        quorate(&[&["cert"], arguments, &["--dir", &at("certs")]].concat()).check(0, &[]);
+    }
+    // Nothing answers at the peer addresses, so the node never finds a leader.
+    let silent = [1, 2].map(|id| (id, TcpListener::bind("127.0.0.1:0").expect("a free port")));
+    let members = silent.each_ref().map(|(id, socket)| {
+        format!("{{ id = {id}, peer = \"{}\" }}", socket.local_addr().expect("it is bound"))
+    });
+    let settings = format!("[cluster]\ntoken = \"t\"\nmembers = [{}]\n", members.join(", "));
+    std::fs::write(at("quorate.toml"), settings).expect("the folder is writable");
+    let (config, data, own) = (at("quorate.toml"), at("data"), at("certs/node-1"));
+    let server = Server::start(&["--config", &config, "--id", "1", "--data-dir", &data, "--certs", &own]);
+    let get = |client: &str, path| status(server.address(), Path::new(&at(client)), path);
+    for path in ["/v1/cluster", "/metrics", "/v1/access"] {
+        assert_eq!(get("certs/client-ann", path), "200", "{path}");
+    }
+    // The parameters are invalid, so a request that passes the check of roles gets the status 400.
+    for path in ["/v1/machines?limit=x", "/v1/watch?from=x"] {
+        assert_eq!([get("certs/client-ann", path), get("certs/node-1", path)], ["503", "400"], "{path}");
+    }
 }
 
 /// All files below this folder, with their content.

@@ -145,7 +145,7 @@ fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image
 }
 
 /// The status of the answer to `GET path` over TLS.
-fn status(address: &str, certs: &Path, path: &str) -> String {
+pub(crate) fn status(address: &str, certs: &Path, path: &str) -> String {
     let config = ClientTls::open(certs).expect("the folder is whole").config();
     let name = "127.0.0.1".try_into().expect("an address");
     let mut tls = rustls::ClientConnection::new(Arc::new(config), name).expect("the settings fit");

@@ -140,8 +140,10 @@ impl App {
             Some(ends) => ends,
             None => {
                 // The feed has not started yet. Any command applied at feature level `FEED_LEVEL` starts it, so propose a command without effect.
-                let nothing = Command::Hook { name: "none".to_owned(), change: HookChange::Remove };
-                self.node.propose(nothing).await.map_err(|error| Failure::propose(&error))?;
+                self.node
+                    .propose(command_without_effect())
+                    .await
+                    .map_err(|error| Failure::propose(&error))?;
                 read().await?.ok_or_else(|| Failure::internal(Fate::NotAccepted))?
             }
         };
@@ -176,17 +178,39 @@ impl App {
     }
 }
 
+/// A command that changes nothing: a delivery report for version 0 of a webhook's settings. Versions start at 1, so the report is ignored.
+fn command_without_effect() -> Command {
+    let change = HookChange::Report { generation: 0, place: Place::default(), error: None };
+    Command::Hook { name: "none".to_owned(), change }
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
     use std::time::Duration;
 
     use quorate::Node;
-    use quorate_machine::{Command, Limits, Registry};
+    use quorate_machine::{Command, HookChange, Limits, Registry};
 
     use super::{End, EventFilter, Reader};
     use crate::app::App;
     use crate::config::ServerConfig;
+    use crate::routes::tests::Guarded;
+
+    /// Regression test: the first reader of the change feed removed a webhook named `none` that was added at the same moment.
+    #[tokio::test]
+    async fn the_command_that_starts_the_feed_changes_no_hook() {
+        let guarded = Guarded::start(&[], 4).await;
+        let node = &guarded.app.node;
+        let (url, filter) = ("http://hook.invalid/".to_owned(), EventFilter::default());
+        let change = HookChange::Set { url, filter, is_paused: true, cluster: 0, place: None };
+        node.propose(Command::Hook { name: "none".to_owned(), change }).await.unwrap();
+        let hook =
+            async || node.read(|registry: &Registry| registry.hooks().get("none").cloned()).await.unwrap();
+        let before = hook().await.expect("the hook was added");
+        node.propose(super::command_without_effect()).await.unwrap();
+        assert_eq!(hook().await, Some(before));
+    }
 
     /// The hub skips events that were evicted before it could read them. Its readers must still detect the gap.
     #[tokio::test]

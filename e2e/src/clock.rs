@@ -1,5 +1,5 @@
-//! Wall clocks that jump. Each node may have its own clock, which a test changes while the node runs: the library `faketime` returns a wrong
-//! time to the process. *Knows nothing of* the monotonic clock, which stays correct.
+//! Fake wall clocks for tests. Each node may have its own clock, and a test can make that clock jump while the node runs. The library `faketime`
+//! gives the fake time to the node's process. This module knows nothing of the monotonic clock, which stays correct.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -103,7 +103,7 @@ pub enum Network {
     Loopback,
     /// The nodes connect through the proxies of a [`Mesh`], which can inject faults.
     Mesh,
-    /// Over a [`Net`], each node in its own namespace. Only for tests that run inside namespaces.
+    /// The nodes connect through a virtual network ([`Net`]), with one network namespace for each node. The test itself must run inside namespaces.
     Net,
 }
 

@@ -105,7 +105,7 @@ fn run(command: &mut Command) -> Result<Output> {
 /// A sender or receiver of packets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Party {
-    /// The test with its clients.
+    /// The test process, which also runs the clients.
     Test,
     /// A node, counted from 0.
     Node(usize),
@@ -116,7 +116,7 @@ impl Party {
         format!("10.0.{}.2", self.number())
     }
 
-    /// The number of the party's subnet, and of its port at the router.
+    /// The number of the subnet of this node or test process. Its port at the virtual router has the same number.
     fn number(self) -> usize {
         match self {
             Party::Test => 0,

@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How the proxy treats the bytes that one node sends to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// Forwards the bytes at once.
+    /// The proxy forwards the sender's bytes to the receiving node without delay.
     Open,
     /// Forwards the bytes with a delay and at a limited rate.
     Slow {
@@ -31,7 +31,7 @@ pub enum Rule {
         /// The number of bytes per second, at least 1.
         bytes_per_second: u32,
     },
-    /// Holds the bytes back until the rule changes.
+    /// The proxy holds the sender's bytes back until the test sets a different `Rule`.
     Frozen,
     /// Drops the bytes. The sender gets no error.
     Cut,
@@ -90,7 +90,7 @@ impl Wire {
         self.state.lock().expect("no thread panics while it holds the lock")
     }
 
-    /// Changes the rule for all bytes that have not passed yet.
+    /// Sets how the proxy treats the traffic from one node to another. The new rule also applies to bytes that still wait in the proxy.
     pub fn set(&self, rule: Rule) {
         let mut state = self.lock();
         state.rule = rule;
@@ -102,7 +102,7 @@ impl Wire {
         self.changed.notify_all();
     }
 
-    /// The number of bytes that this wire has dropped.
+    /// The number of bytes that the proxy has dropped in this direction between the two nodes.
     pub fn lost_bytes(&self) -> usize {
         self.lock().lost_bytes
     }

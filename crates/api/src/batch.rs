@@ -22,7 +22,7 @@ pub struct BatchLine {
     /// The requested target state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// For a creation: values of the context that differ from the defaults.
+    /// Only for creating an instance: initial values for the fields of the instance (its context). Omitted fields get their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Map<String, Value>>,
     /// For a proposal: the data of the event.
@@ -51,7 +51,7 @@ impl BatchLine {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged, try_from = "AnswerFields")]
 pub enum BatchAnswer {
-    /// The line has an outcome: created, committed, ignored or rejected.
+    /// This line of the batch request has an outcome: created, committed, ignored or rejected.
     Outcome(LineOutcome),
     /// This line of the batch failed with an error. The other lines still get their own answers.
     Problem(Problem),

@@ -31,7 +31,7 @@ pub struct HistoryPage<D = Map<String, Value>> {
 /// One record of a history.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryRecord<D = Map<String, Value>> {
-    /// The creation, the transition or the rejection.
+    /// The kind of this history record, with its details: for example the creation of the instance, a transition, or a rejected proposal.
     #[serde(flatten)]
     pub what: HistoryKind,
     /// The revision of the instance after the recorded change or rejection.

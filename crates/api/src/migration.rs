@@ -22,13 +22,14 @@ pub struct MigrationRow {
     pub version: u64,
     /// The state of the instances in the older version.
     pub state: String,
-    /// The state in the newest version; absent if the instances cannot move.
+    /// The state that these instances would have after the migration to the newest version. Absent if the machine's definitions allow no migration
+    /// from their version and state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The number of instances.
     pub instances: u64,
-    /// The reason why the migration would fail. If `to` is absent, the reason applies to all instances of this row.
-    /// Otherwise it names the first instance that would fail.
+    /// The reason why the migration would fail. If there is no target state (`to` is absent), the reason applies to all instances with this version
+    /// and state. If there is a target state, the reason names the first instance that would fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
 }

@@ -250,7 +250,7 @@ impl RejectionCode {
         if place < RejectionCode::TABLE.len() { RejectionCode::TABLE[place].1 } else { "other" }
     }
 
-    /// The code with this name.
+    /// Returns the rejection code with the name `word`, or `Other` if the name is unknown.
     pub fn from_word(word: &str) -> RejectionCode {
         let found = RejectionCode::TABLE.iter().find(|(_, name, _)| *name == word);
         found.map_or(RejectionCode::Other, |(code, ..)| *code)
@@ -266,7 +266,7 @@ impl RejectionCode {
         }
     }
 
-    /// The number of the code in the log and in snapshots.
+    /// The number that represents this rejection code in the log and in snapshots.
     pub const fn number(self) -> u8 {
         self as u8
     }
@@ -333,12 +333,12 @@ pub struct ExplainStep {
     pub node: u64,
     /// The time of the step, in microseconds since `node` received the proposal. Times from different nodes are not comparable.
     pub at_us: u64,
-    /// The kind of the step, with its details.
+    /// The stage that the proposal has reached in this step of its trace, with the details.
     #[serde(flatten)]
     pub step: StepKind,
 }
 
-/// The steps of a proposal.
+/// The stages that a proposal passes on its way through the cluster, as `explain` reports them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum StepKind {

@@ -89,7 +89,7 @@ pub enum ProblemCode {
     UnknownHost,
     /// The route does not read bodies of this media type.
     UnsupportedMediaType,
-    /// The definition has faults; the problem lists all of them.
+    /// The machine definition is invalid. The error response lists all faults of the definition.
     InvalidDefinition,
     /// The node is overloaded, and one of its queues is full: retry later.
     Overloaded,

@@ -26,7 +26,7 @@ pub struct Take {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TakeOutcome {
-    /// An instance was found and has made the transition.
+    /// An instance matched the `Take` request, and the request's event caused a transition of that instance.
     Taken(Taken),
     /// No matching instance was found.
     None {

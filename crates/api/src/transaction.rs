@@ -29,7 +29,7 @@ pub struct TransactionStep {
     /// The requested target state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// For a creation: values of the context that differ from the defaults.
+    /// Only for creating an instance: initial values for the fields of the instance (its context). Omitted fields get their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Map<String, Value>>,
     /// For a proposal: the data of the event.
@@ -44,9 +44,9 @@ pub struct TransactionStep {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TransactionOutcome {
-    /// All steps were applied.
+    /// All steps of the transaction were applied.
     Committed {
-        /// The outcome of each step.
+        /// The outcome of each step of the transaction.
         steps: Vec<StepOutcome>,
     },
     /// The transaction was rejected, and no step was applied.

@@ -154,7 +154,7 @@ pub(crate) fn follower(leader: &str, path: &Path) -> Result<()> {
     let mut link = TcpStream::connect(leader)?;
     link.set_nodelay(true)?;
     let mut file = written_file(path)?;
-    // The leader begins when both followers are ready.
+    // Tell the leader that this follower is ready. The leader starts the measurement when both followers are ready.
     link.write_all(&[0; 8])?;
     let mut header = [0; 12];
     let mut body = Vec::new();

@@ -10,7 +10,7 @@ use crate::Load;
 use crate::embedded::Cluster;
 use crate::report::Measured;
 
-/// The numbers of concurrent callers without `--sweep`.
+/// The default numbers of concurrent callers to measure. The flag `--sweep` selects another list.
 const WINDOWS: [usize; 3] = [1, 64, 1000];
 /// How often each kind of request is measured for each number of callers. It is odd, so that the median is one of the results.
 const TURNS: u8 = 15;

@@ -29,7 +29,7 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
-    /// The figures of `proposals` that were answered within `elapsed`, from the latency of each in microseconds.
+    /// Computes the throughput and the latency percentiles of a run. `proposals` is the number of proposals that were answered in the time `elapsed`.
     pub(crate) fn new(
         window: usize,
         bytes: usize,

@@ -211,7 +211,7 @@ impl Cluster {
     }
 }
 
-/// Starts the processes. Returns each with its address for clients.
+/// Starts three `quorate server` processes that form a cluster. Returns each process with the address on which it listens for clients.
 fn start(dir: &Path, certificates: Option<&Path>) -> Result<Vec<(Child, String)>> {
     let binary = std::env::current_exe()?.with_file_name("quorate");
     ensure!(

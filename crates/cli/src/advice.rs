@@ -9,7 +9,8 @@ pub(crate) fn for_command_line(hint: &str) -> String {
     parts.collect::<Vec<_>>().join("`")
 }
 
-/// The command for a route, or the flag for a parameter.
+/// Translates an HTTP route into the equivalent `quorate` command, or a query parameter into the equivalent flag. For example, `GET /v1/machines`
+/// becomes `quorate machines`.
 fn command_of(route: &str) -> Option<String> {
     if route == "version" {
         return Some("--version".to_owned());

@@ -64,7 +64,7 @@ impl Common {
         })
     }
 
-    /// The settings of a client for these nodes.
+    /// Builds the client settings (node addresses, certificates and token) from the command-line flags and the environment.
     pub(crate) fn client(&self) -> Result<ClientConfig, Failure> {
         let tls = self.certs().as_deref().map(ClientTls::open).transpose()?;
         let token = Token::from_environment().map_err(Failure::usage)?;
@@ -122,7 +122,7 @@ pub(crate) enum OutputFormat {
     Jsonl,
 }
 
-/// Every command.
+/// The subcommands of the `quorate` program.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Run a whole cluster on this machine, to try Quorate
@@ -209,7 +209,7 @@ pub(crate) enum Command {
         /// Only instances in this state
         #[arg(long)]
         state: Option<String>,
-        /// Only instances that have been in their state for this time, the oldest first, as in 1h
+        /// List only instances that have been in their current state for at least this duration (such as 1h), the oldest first
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         older_than: Option<Duration>,
         /// Only instances that fulfil this condition, as in 'ctx.amount > 100'
@@ -241,7 +241,7 @@ pub(crate) enum Command {
     },
     /// Follow all changes of the cluster as they happen
     Watch {
-        /// Only this machine, or this instance
+        /// Show only the changes of this machine, or of one instance if you add /ID
         #[arg(value_name = "MACHINE[/ID]")]
         target: Option<String>,
         /// Only changes that lead into this state
@@ -279,7 +279,7 @@ pub(crate) enum Command {
     Debug(DebugCommand),
     /// Print a completion script
     Completions {
-        /// The shell
+        /// The shell for which to print the completion script
         #[arg(value_enum)]
         shell: CompletionShell,
     },
@@ -294,7 +294,7 @@ pub(crate) enum HookCommand {
     Set {
         /// The name of the hook
         name: String,
-        /// The address that gets a request for each change
+        /// The URL to which the webhook sends each change of an instance or machine, as an HTTP POST request
         url: String,
         /// Only changes of this machine, or this instance
         #[arg(long, value_name = "MACHINE[/ID]")]
@@ -453,7 +453,7 @@ pub(crate) struct ServerArgs {
     /// The address on which the node listens for the other nodes
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen_peer: Option<String>,
-    /// The address that clients use, if it is not the one of --listen-api; port 0: the same port
+    /// The address that clients use to reach this node, if it differs from --listen-api. Port 0 stands for the port of --listen-api
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise_api: Option<String>,
     /// The address that the other nodes use, if it is not the one of --listen-peer; port 0: the same port
@@ -474,7 +474,7 @@ pub(crate) struct ServerArgs {
     /// Let `quorate dev` control this node through stdin: a byte shuts it down gracefully, and closing stdin ends it at once
     #[arg(long, hide = true)]
     pub(crate) attached: bool,
-    /// Any other setting
+    /// Override a setting of the settings file; use this for settings that have no flag of their own
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     pub(crate) overrides: Vec<String>,
 }
@@ -562,7 +562,7 @@ pub(crate) struct TransactArgs {
 /// Flags of `delete`.
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
-    /// The instance, or the machine
+    /// The instance (MACHINE/ID) or the machine (MACHINE) to delete
     #[arg(value_name = "MACHINE[/ID]")]
     pub(crate) target: String,
     /// Delete the instance in any state; only operators may do this
@@ -617,7 +617,7 @@ fn key(text: &str) -> Result<String, String> {
 }
 
 impl Repetition {
-    /// The key of this command (a random one if the user gave none), and the options with this key.
+    /// Returns the idempotency key of this command, and write options that use the key as their request id. The key is random if the user gave no `--key`.
     pub(crate) fn options(&self) -> (String, WriteOptions) {
         let key = self.key.clone().unwrap_or_else(|| format!("{:032x}", random_id()));
         let request_id = Some(RequestId::Key(key.clone()));
@@ -763,10 +763,10 @@ pub(crate) enum DebugCommand {
 /// The shells with completion scripts.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum CompletionShell {
-    /// bash
+    /// Print the completion script for the bash shell
     Bash,
-    /// zsh
+    /// Print the completion script for the zsh shell
     Zsh,
-    /// fish
+    /// Print the completion script for the fish shell
     Fish,
 }

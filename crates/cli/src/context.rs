@@ -1,4 +1,5 @@
-//! The client and the output of a command, and hints for misspelt names.
+//! The `Context` in which a CLI command runs: it holds the client for the cluster and the output for the results. It also adds hints to errors, for
+//! example if the user has misspelt the name of a machine.
 
 use std::time::Duration;
 

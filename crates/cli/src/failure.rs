@@ -32,7 +32,7 @@ impl Failure {
         Failure::new(Exit::Usage, what)
     }
 
-    /// Adds advice.
+    /// Adds a hint to this failure. The hint tells the user what to do next.
     #[must_use]
     pub(crate) fn hint(self, hint: impl Into<String>) -> Failure {
         Failure { hint: Some(hint.into()), ..self }

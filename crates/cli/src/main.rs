@@ -46,7 +46,8 @@ fn main() -> ExitCode {
     let Arguments { common, command } = match parsed {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() => {
-            // The error message quotes arguments, which may contain terminal escape sequences. So this program prints it escaped, instead of `clap`.
+            // Do not let `clap` print the error: the message quotes the user's arguments, which may contain terminal escape sequences. The code below
+            // escapes them before it prints the message.
             let text =
                 error.render().to_string().replace("invalid digit found in string", "write a whole number");
             match text.trim_end().strip_prefix("error: ") {

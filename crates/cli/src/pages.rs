@@ -15,7 +15,7 @@ pub(crate) const PAGE_LEN: u32 = 1000;
 
 /// One page of a list.
 pub(crate) trait Page: Serialize {
-    /// A row of the list.
+    /// The type of the items in this page. Each item is one row of the printed list.
     type Row: Serialize;
     /// The cursor or revision at which the next page starts.
     type Next: Clone;

@@ -40,7 +40,7 @@ pub(crate) fn lines(
     rows.iter().flat_map(|row| row_lines(row, &places, line_width)).collect()
 }
 
-/// The position of a column in a row that may span several lines: the line, and the number of characters before the column.
+/// The place where a cell starts when one table row is printed on several lines: the line within the row, and the number of characters to the left of the cell.
 #[derive(Copy, Clone, Debug)]
 struct Place {
     line: usize,
@@ -85,7 +85,7 @@ fn row_lines(row: &[String], places: &[Place], line_width: Option<usize>) -> Vec
                 text.push_str(part);
             }
             let text = text.trim_end();
-            // Lines without text are left out, except the first line of a row.
+            // If a table row is printed on several lines, omit its empty continuation lines. Always print its first line.
             if line == 0 || !text.is_empty() {
                 lines.push(text.to_owned());
             }

@@ -36,7 +36,7 @@ impl Default for BreakerPolicy {
 /// The state of a circuit breaker.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum BreakerState {
-    /// The endpoint gets calls.
+    /// The normal state: the circuit breaker allows all calls to the endpoint.
     Closed,
     /// The endpoint has failed repeatedly, and gets no calls for a while.
     Open,
@@ -58,7 +58,7 @@ pub struct Breaker {
 }
 
 impl Breaker {
-    /// A closed breaker.
+    /// Creates a circuit breaker in the state `Closed`, which allows all calls.
     pub fn new(policy: BreakerPolicy) -> Breaker {
         Breaker {
             policy,
@@ -69,7 +69,7 @@ impl Breaker {
         }
     }
 
-    /// The present state.
+    /// The current state of this circuit breaker.
     pub fn state(&self) -> BreakerState {
         self.state
     }

@@ -51,9 +51,9 @@ impl RequestId {
 /// The file format of a machine definition.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum DefinitionFormat {
-    /// `application/toml`.
+    /// The definition is written in TOML (media type `application/toml`).
     Toml,
-    /// `application/json`.
+    /// The definition is written in JSON (media type `application/json`).
     Json,
 }
 

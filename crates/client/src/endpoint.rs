@@ -10,7 +10,7 @@ use crate::error::ConfigError;
 /// The address of one node: `http://HOST:PORT` or `https://HOST:PORT`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
-    /// `HOST:PORT`.
+    /// The node's address without the scheme, in the form `HOST:PORT`.
     authority: String,
     /// Whether to use TLS. `None` if the address has no scheme: then TLS is used if the client has certificates.
     encrypted: Option<bool>,
@@ -65,7 +65,7 @@ impl Endpoint {
         Ok(endpoints)
     }
 
-    /// `HOST:PORT`.
+    /// Returns the node's address without the scheme, in the form `HOST:PORT`.
     pub fn authority(&self) -> &str {
         &self.authority
     }
@@ -130,7 +130,7 @@ impl Endpoints {
         self.all.is_empty()
     }
 
-    /// The endpoint at this position.
+    /// Returns the endpoint at index `position` in the list of endpoints.
     pub fn get(&self, position: usize) -> &Endpoint {
         &self.all[position].0
     }

@@ -57,7 +57,8 @@ impl<'a> InFlight<'a> {
 mod tests {
     use super::{Endpoint, FailureKind, InFlight};
 
-    /// Regression test: after a slow answer of the first endpoint, the client counted a failure for an endpoint that it had only just asked.
+    /// Regression test: endpoint A was slow, so the client also sent the call to endpoint B. A answered just after that, and the client wrongly
+    /// counted a failure for B. Only attempts that started before the answered attempt may count as failed.
     #[tokio::test]
     async fn only_earlier_attempts_are_overtaken() {
         let mut in_flight = InFlight::default();

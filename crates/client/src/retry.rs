@@ -13,7 +13,7 @@ pub struct RetryPolicy {
     /// The maximum of the first delay. Each delay is a random value between zero and its maximum (full jitter), so that many clients that failed at the
     /// same time do not retry at the same time.
     pub delay_base: Duration,
-    /// The maximum of all delays.
+    /// The upper limit for the delay before any retry. The exponential backoff stops growing at this value.
     pub delay_max: Duration,
 }
 

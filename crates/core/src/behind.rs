@@ -31,8 +31,9 @@ use crate::state::Greeting;
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
-    /// Starts the wait in which a newly started node does not vote, so that peers can report that its data folder is an older copy. A node
-    /// that was already behind gives its data loss a new number.
+    /// Begins the period in which a newly started node does not vote. Peers can use this time to report that the node's data folder is an older copy.
+    ///
+    /// If the node already knows that it has lost data (`behind`), it also picks a new random id for its reports of that loss to the leader.
     pub(crate) fn begin_greeting(&mut self) {
         if self.hard_state.behind {
             return self.draw_loss();
@@ -65,9 +66,10 @@ impl Raft {
         }
     }
 
-    /// Handles a peer that knows this node with another data folder, or has removed this node. If the log holds only the bootstrap entry, this node's
-    /// data was deleted, so the node marks itself as behind and does not vote. Otherwise several empty nodes could elect a leader and start a second,
-    /// empty cluster.
+    /// Handles a refused connection: the peer remembers a different data folder for this node's id, or has removed this node.
+    ///
+    /// If this node's log holds only the bootstrap entry, the node's data was deleted. The node then marks itself as behind and does not vote.
+    /// Without this rule, several empty nodes could elect a leader and start a second, empty cluster.
     pub(crate) fn on_disowned(&mut self) {
         if self.log.last == EntryId::new(0, 1) {
             self.on_older_copy();
@@ -96,11 +98,13 @@ impl Raft {
         self.hard_state.behind && !self.hard_state_is_new && is_written
     }
 
-    /// Checks that the log contains `held`, the last entry that this node has acknowledged to the leader in this term. Returns false if the entry is
-    /// missing. Also clears this node's `behind` flag once the node has caught up, that is, persisted the entry `loss.through`.
+    /// Checks a heartbeat for signs that this node has lost entries, or has recovered them.
     ///
-    /// If `held` is missing, the node marks itself as behind, but only if `seal` is the keyed hash that the node gave to this leader. A new leader
-    /// has no seal until the node has answered a heartbeat.
+    /// `held` is the last entry that this node has acknowledged to the leader in this term. If the log lacks this entry, the function returns false.
+    /// The node then marks itself as behind, but only if `seal` is valid. A valid seal proves that the node has answered a heartbeat of this term.
+    ///
+    /// `loss` is the leader's answer to a data loss that this node has reported. It names the entry up to which the node must catch up. Once that
+    /// entry is persisted, the node clears its `behind` flag.
     pub(crate) fn check_held(&mut self, held: EntryId, seal: u64, loss: Option<Loss>) -> bool {
         if !self.agrees_at(held) && !planted::is(Bug::LossNotNoticed) {
             if seal == self.seal(self.hard_state.term) {
@@ -128,8 +132,9 @@ impl Raft {
         seal(self.config.seal_key, [term.0, 0])
     }
 
-    /// The reason to refuse a forged heartbeat, if any: the heartbeat claims that this node has acknowledged `held`, but the log lacks that
-    /// entry, and this node did not create `seal`.
+    /// Returns the reason to refuse a heartbeat if it is forged. A heartbeat counts as forged if both conditions hold:
+    /// - It claims that this node has acknowledged the entry `held`, but the log lacks that entry.
+    /// - It carries a keyed hash (`seal` is not 0), but this node did not create that hash for `term`.
     pub(crate) fn refute_held(&self, term: Term, held: EntryId, seal: u64) -> Option<&'static str> {
         let is_forged = !self.agrees_at(held) && seal != 0 && seal != self.seal(term);
         is_forged.then_some("the sender names an acknowledgement that this node never gave")
@@ -158,8 +163,8 @@ impl Raft {
         }
     }
 
-    /// Gives this node's data loss a new random number, so that the leader's answers about an earlier loss are ignored. Also restarts the
-    /// wait in which the node does not vote.
+    /// Picks a new random id for reporting this node's data loss to the leader. The leader repeats the id in its answers, so the node can ignore
+    /// answers to earlier reports. Also blocks this node from voting for one election timeout.
     fn draw_loss(&mut self) {
         self.loss = 1 + self.rng.below(LOSS_NUMBER_MAX);
         let left_ticks = self.config.election_timeout_ticks;
@@ -177,5 +182,6 @@ impl Raft {
     }
 }
 
-/// The highest random number that identifies a data loss. It is below `NUMBER_MAX`, so the codec accepts it.
+/// A node that has lost data reports the loss to the leader with a random id. This is the highest possible id. It is below `NUMBER_MAX`, the limit of
+/// the codec.
 const LOSS_NUMBER_MAX: u64 = 1 << 61;

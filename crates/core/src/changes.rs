@@ -140,7 +140,7 @@ impl Raft {
         self.weigh_clocks();
     }
 
-    /// At the end of each turn the leader takes the next step of a change, if one is due.
+    /// The leader calls this at the end of each turn. It takes the next step of a membership change, if a step is due.
     pub(crate) fn drive_changes(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         if !self.is_membership_committed() || self.commit < leader.term_first {

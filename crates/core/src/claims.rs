@@ -181,7 +181,9 @@ fn refute_entries(term: Term, prev: EntryId, entries: &[Entry]) -> Option<&'stat
 /// The highest term that a node accepts grows by this much for each second since 1970. So elections stay possible after a hostile member has raised
 /// the term to the limit.
 const TERMS_PER_SECOND_MAX: u64 = 1 << 29;
-/// The highest accepted term if the wall clock does not show a usable time.
+/// A node refuses terms above a limit that grows with the wall clock (see `term_max`). This is the minimum of that limit. It applies if the time is
+/// unknown or close to 1970.
 const TERM_MAX_WITHOUT_CLOCK: u64 = 1 << 40;
-/// The cap on the highest accepted term, which grows with the wall clock. It keeps terms within the codec's range even if the clock is far ahead.
+/// A node refuses terms above a limit that grows with the wall clock (see `term_max`). This is the maximum of that limit. It keeps terms within the
+/// codec's range even if the clock is far ahead.
 const TERM_MAX_EVER: u64 = 1 << 61;

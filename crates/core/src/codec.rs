@@ -1,7 +1,7 @@
 //! The binary form of entries, memberships and envelopes, for the log, the wire and the simulator.
 //!
-//! All numbers are little-endian. Every length is checked against the received bytes before memory is allocated, so memory use grows with
-//! the bytes received and not with the lengths that they claim. Commands are slices of the buffer in which they arrived.
+//! All numbers are little-endian. Every length is checked against the received bytes before memory is allocated, so memory use grows with the bytes
+//! received and not with the lengths that they claim. Commands are slices of the buffer in which they arrived.
 //!
 //! ```text
 //! entry       kind u8 | term u64 | index u64 | timestamp_ms u64 | uptime_ms u64 | payload length u32 | payload
@@ -11,14 +11,14 @@
 //!             addresses: count u16 | count × (node u64 | length u16 | UTF-8), nodes strictly rising | highest id given u64
 //! envelope    format u8 (1) | kind u8 | from u64 | to u64 | term u64 | body by kind:
 //!             0 pre-vote request    last term u64 | last index u64        1 pre-vote response   granted u8
-//!             2 vote request        last term u64 | last index u64 | forced u8 (not by silence) | handed over u8 (by the leader) | round u64
+//!             2 vote request        last term u64 | last index u64 | forced u8 | handed over u8 | round u64
 //!             3 vote response       granted u8 | wall_ms u64 (0: unknown)
 //!             4 append request      prev term u64 | prev index u64 | commit u64 | count u32 | entries
 //!             5 append response     matched u64
 //!             6 append rejected     prev u64 | hint term u64 | hint index u64
 //!             7 heartbeat           commit u64 | round u64 | asks_promise u8 |
 //!               held term u64 | held index u64 | seal u64 | loss u64 (0: none) | through term u64 | through index u64
-//!             8 heartbeat response  round u64 | standing | wall_ms u64 | features u16 (0 of either: unknown) |
+//!             8 heartbeat response  round u64 | standing | wall_ms u64 (0: unknown) | features 2 × u16 (both 0: unknown) |
 //!               promise_us u64 | loss u64 (0: none) | seal u64
 //!             9 timeout now         round u64
 //!             10 snapshot offer     last term u64 | last index u64
@@ -27,6 +27,16 @@
 //!             13 donation           prev term u64 | prev index u64 | count u32 | entries
 //! standing    priority u8 | ticks for a write u32 | flags u8
 //! ```
+//!
+//! Some fields in the table need an explanation:
+//! - `forced`: 1 if an operator or the old leader requested the election, 0 after an election timeout.
+//! - `handed over`: 1 if the election is part of a leadership transfer.
+//! - `held`: the last entry that the follower has acknowledged in this term.
+//! - `seal`: a keyed hash from the follower. The leader sends it back as proof that the follower has answered in this term.
+//! - `loss`: the random id with which a follower reports that it has lost acknowledged entries.
+//! - `through`: the entry that such a follower must hold before it counts in quorums again.
+//! - `standing`: the follower's report on whether it could take over as leader.
+//! - `state is lost`: 1 if the sender has lost its snapshot. `behind` is then the last entry that the sender has compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

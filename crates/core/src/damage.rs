@@ -69,7 +69,7 @@ impl Damage {
         self.through(|cure| *cure == Cure::Missing)
     }
 
-    /// The last index before the first entry whose bytes are neither on the disk nor in a write under way.
+    /// The index up to which all damaged entries are repaired on disk, or have a repair that is being written.
     pub(crate) fn written_through(&self) -> Index {
         self.through(|cure| !matches!(cure, Cure::Written(_)))
     }
@@ -122,7 +122,7 @@ impl Damage {
         true
     }
 
-    /// Whether a peer has sent a replacement for a damaged entry that is not part of a write yet.
+    /// Whether any repair waits for a disk write to begin. A repair is an intact copy of a damaged entry, received from a peer.
     pub(crate) fn has_unwritten(&self) -> bool {
         self.holes.iter().any(|hole| matches!(hole.cure, Cure::Came(_)))
     }

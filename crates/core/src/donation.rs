@@ -1,14 +1,20 @@
-//! A voter that refuses a candidate because of its older log sends the candidate the missing entries (Omni-Paxos, EuroSys 2023, does the
-//! same with promises). This helps if links have failed so that only one node reaches a majority, and the log of that node is older than
-//! another one. No other node can win, and that node cannot win either (thesis 3.6.1). Without donations the cluster would stand still
-//! although a majority is connected.
+//! Donations: if a candidate's log lacks entries, a voter sends these entries instead of refusing the vote. Omni-Paxos (EuroSys 2023) does the same
+//! in its promise messages.
 //!
-//! Why it is safe: the candidate only appends entries *after* its last one, and only if the voter's log holds exactly that last entry. So
-//! by log matching (3.5) the logs are equal up to it. The new entries are as a leader created them, at the same indices, as if a very late
-//! append of that leader had arrived. Nothing is truncated. Nothing is acknowledged, so no leader counts the copy, and entries of older
-//! terms are still committed only by an entry of the new leader's own term (3.6.2). The candidate's log only gets newer by (term, index),
-//! so it holds everything that its voters hold. The argument does not depend on which nodes are voters, so it also holds in a joint
-//! membership. Replacing entries of the candidate would need a proof that no leader counts them, and is not done.
+//! This helps when links have failed so that only one node reaches a majority. Only that node can collect enough votes. But if its log is out of
+//! date, the voters refuse it (thesis 3.6.1). Without donations, the cluster would then have no leader.
+//!
+//! Donations are safe for these reasons:
+//! - The candidate only appends entries *after* its last entry, and only if the voter's log holds that same entry. By log matching (thesis 3.5), both
+//!   logs are equal up to that entry.
+//! - A leader created the donated entries, and they keep their indices. The effect is the same as a very late append request from that leader.
+//! - The candidate truncates nothing. Replacing its entries would need a proof that no leader counts them towards a commit.
+//! - The candidate does not acknowledge the donated entries, so no leader counts these copies. A new leader still commits entries of older terms only
+//!   by committing an entry of its own term (thesis 3.6.2).
+//! - A donation only makes the candidate's log more up to date, by (term, index). So the log stays at least as up to date as the logs of the nodes
+//!   that have voted for the candidate.
+//!
+//! None of these reasons depends on which nodes are voters, so they also hold in a joint membership.
 
 use crate::entry::Entry;
 use crate::message::{Ground, Message};

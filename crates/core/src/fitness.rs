@@ -31,7 +31,8 @@ impl Raft {
         }
     }
 
-    /// This node's fitness to lead, as it reports it in heartbeat responses.
+    /// Builds the report that this node sends in each heartbeat response: its priority, its disk latency, and flags that show whether it could take
+    /// over as leader.
     pub(crate) fn standing(&self) -> Standing {
         let disk_ticks = self.own_disk_ticks();
         Standing {

@@ -68,7 +68,8 @@ fn check_log(log: &Log, commit: Index) {
         assert!(entry.id.index == expected, "entries in the window are consecutive");
         assert!(log.term_at(entry.id.index) == Some(entry.id.term), "runs of terms cover each entry");
         assert!(entry.timestamp_ms >= timestamp_ms, "timestamps never fall along the log");
-        // Skip entries before the first one in `log.memberships`: installing a snapshot removes older memberships from that list.
+        // Installing a snapshot removes older memberships from the list `log.memberships`. So look for a membership entry in that list only if the
+        // entry is not older than the start of the list.
         if let Payload::Membership(membership) = &entry.payload
             && log.memberships.first().is_none_or(|(first, _)| entry.id.index >= *first)
         {
@@ -101,7 +102,7 @@ fn check_log(log: &Log, commit: Index) {
 fn check_memberships(log: &Log) {
     let memberships = &log.memberships;
     assert!(memberships.iter().all(|(_, membership)| membership.is_sound()), "memberships are sound");
-    // Skip two memberships with a damaged entry between them: the damaged entry may be the membership that connects them.
+    // Do not compare two consecutive memberships if a damaged log entry lies between them. The damaged entry may be another membership, which connects the two.
     let follow = |pair: &&[(Index, Arc<Membership>)]| !log.damage.has_hole_between(pair[0].0, pair[1].0);
     for pair in memberships.windows(2).filter(follow) {
         let (before, after) = (&pair[0].1, &pair[1].1);

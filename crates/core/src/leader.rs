@@ -138,10 +138,11 @@ impl Raft {
             // Forget the clock reading of a silent peer. Otherwise wrong readings could accumulate over time until they form a quorum.
             peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout && !planted::is(Bug::DeadClockCounted));
         }
-        // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its
-        // heartbeats would keep it in office as long as the disk hangs. So it steps down if the other nodes have a quorum without it. Reads
-        // from the disk count as much as writes: a leader that cannot read back the entries that it has yet to apply refuses all proposals,
-        // and soon has no write under way.
+        // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its heartbeats
+        // would still prevent a new election. So the leader steps down if the other nodes form a quorum without it.
+        //
+        // Watching disk writes is not enough. If a disk read of unapplied entries hangs, the leader refuses all proposals and therefore starts no new
+        // writes. So pending disk reads are watched too.
         let reads = self.reading_back || leader.peers.values().any(|peer| peer.fetching.is_some());
         let owes = !leader.peers.is_empty() && (self.log.writes_under_way() > 0 || reads);
         leader.disk_silent_ticks = if owes { leader.disk_silent_ticks.saturating_add(elapsed) } else { 0 };
@@ -154,7 +155,7 @@ impl Raft {
             return self.become_follower(None, "no quorum answered within the election timeout");
         }
         self.on_watch_tick(elapsed, disk_hangs && self.quorum_silent_ticks(u64::MAX) < timeout);
-        // `on_watch_tick` may have made this node step down: because it is unfit, or because it was removed and has handed over.
+        // Check the role again, because `on_watch_tick` may have made this leader step down.
         if let RoleState::Leader(leader) = &mut self.role {
             if due {
                 leader.clocks.asked = (leader.round + 1, self.wall_ms);
@@ -214,8 +215,8 @@ impl Raft {
     /// leader's log together skip a whole run of conflicting entries at a time (thesis 3.5).
     pub(crate) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: EntryId) {
         let found = self.log.last_at_or_below(hint);
-        // If the peer's conflict hint lies before the start of this log, the peer needs compacted entries. Then go back into the compacted range at
-        // once, so that the peer is offered the snapshot without another probe.
+        // If the peer's conflict hint lies before the start of the leader's log, the peer needs compacted entries. In that case, lower the peer's
+        // next index directly to a compacted entry. The leader then offers its snapshot without another probe.
         let is_compacted = found.index > hint.index || found.term > hint.term;
         let agreed = if is_compacted { hint.index.min(found.index.prev()) } else { found.index };
         if let Some(progress) = self.heard_peer(from) {

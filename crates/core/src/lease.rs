@@ -149,7 +149,6 @@ impl Raft {
     }
 }
 
-/// Whether the planted bug is on that keeps the lease during a leadership transfer.
 fn keeps_lease() -> bool {
     planted::is(Bug::TransferKeepsLease)
 }

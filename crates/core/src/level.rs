@@ -14,28 +14,29 @@ pub struct Level {
 }
 
 impl Level {
-    /// The level of a new cluster.
+    /// The feature level of a new cluster.
     pub const FIRST: Level = Level { engine: 1, machine: 1 };
     /// The highest possible feature level. It includes all others.
     pub const MAX: Level = Level { engine: u16::MAX, machine: u16::MAX };
 
-    /// The highest level that this engine supports together with a state machine that supports `machine`.
+    /// The highest feature level that this binary supports. `machine` is the highest version of the state machine's rules that the application supports.
     pub fn supported_with(machine: u16) -> Level {
         Level { engine: ENGINE_LEVEL_MAX, machine }
     }
 
-    /// Whether both versions of `self` are at least those of `other`, so that a binary of level `self` supports `other`.
+    /// Whether a binary that supports the feature level `self` also supports `other`. True if `self.engine >= other.engine` and
+    /// `self.machine >= other.machine`.
     pub fn includes(self, other: Level) -> bool {
         other.engine <= self.engine && other.machine <= self.machine
     }
 
-    /// The maximum of two levels, taken separately for the engine and the state machine.
+    /// The field-by-field maximum of two feature levels.
     #[must_use]
     pub fn or_higher(self, other: Level) -> Level {
         Level { engine: self.engine.max(other.engine), machine: self.machine.max(other.machine) }
     }
 
-    /// The minimum of two levels, taken separately for the engine and the state machine.
+    /// The field-by-field minimum of two feature levels.
     #[must_use]
     pub fn or_lower(self, other: Level) -> Level {
         Level { engine: self.engine.min(other.engine), machine: self.machine.min(other.machine) }

@@ -1,71 +1,73 @@
 //! quorate-core: the Raft protocol as a pure state machine.
 //!
-//! The core **knows nothing of** time, disks, sockets, threads, or the meaning of a command. Its inputs are ticks, messages and the ends of
-//! writes. Its outputs are messages, writes and permissions to apply entries. The same inputs always give the same outputs, so the
-//! simulator tests the code that ships.
+//! The core **knows nothing of** time, disks, sockets, threads, or the meaning of a command. Its inputs are ticks, messages and the results of disk
+//! writes. Its outputs are messages, disk writes and permissions to apply entries. The same inputs always give the same outputs, so the simulator can
+//! test the production code.
 //!
 //! # The protocol in one page
 //!
-//! Section numbers are those of Diego Ongaro's thesis, "Consensus: Bridging Theory and Practice" (2014).
+//! Section numbers refer to Diego Ongaro's thesis, "Consensus: Bridging Theory and Practice" (2014).
 //!
-//! *Terms (3.3).* Time is divided into terms, each with at most one leader. A node that sees a newer term adopts it. A node that asks in an
-//! older term is told the newer one. A node writes its term and vote to disk before another node may rely on them.
+//! *Terms (3.3).* Time is divided into terms, each with at most one leader. A node that sees a newer term adopts it. If a request carries an old
+//! term, the receiver replies with its newer term. A node writes its term and vote to disk before another node may rely on them.
 //!
-//! *Elections (3.4, 3.6.1, 9.6, 6.2).* A follower that hears no leader for a random time first asks whether it would win (pre-vote). Only
-//! then does it raise the term, vote for itself and ask for votes. A node votes once in a term, for a candidate whose log is at least as
-//! new as its own, and ignores candidates while it hears a leader. A leader steps down when no quorum has answered for an election timeout,
-//! and also when its own disk has not answered for four of them while the other nodes could go on. Pre-vote and check-quorum belong
-//! together: a partly isolated node cannot depose a leader, and a partly isolated leader cannot keep the others from electing a new one.
+//! *Elections (3.4, 3.6.1, 9.6, 6.2).* If a follower hears from no leader for a random time, it first asks the voters whether it would win
+//! (pre-vote). Only then does it raise the term, vote for itself and ask for votes. A node votes once per term, and only for a candidate whose log is
+//! at least as new as its own. It ignores candidates while it hears from a leader.
 //!
-//! *Replication (3.5).* Only the leader adds entries. With the entries it names the entry that must precede them. A follower that lacks
-//! that entry refuses with a hint, and the leader goes back a whole term at a time until the logs agree (probe). From there on the leader
-//! streams entries, with many messages unanswered (10.2.2). A follower truncates only entries that contradict the leader's log. Answers may
-//! be late, repeated or out of order: then the leader learns less from them, but never something wrong.
+//! A leader steps down if no quorum has answered for an election timeout (check-quorum). It also steps down if its own disk hangs for four election
+//! timeouts and the other nodes form a quorum without it. With pre-vote, a partly isolated node cannot depose a leader. With check-quorum, a partly
+//! isolated leader cannot block the election of a new leader.
 //!
-//! *Commitment (3.6.2).* An entry of the leader's own term is committed once it is on the disks of a quorum, and so are all entries before
-//! it. The leader's own disk counts like any other, when its write is durable (10.2.1). The no-op at the start of each term commits the
-//! entries of earlier leaders. The commit index travels with appends, up to the last entry that the message covers, and with heartbeats, up
-//! to the last entry that the follower has acknowledged.
+//! *Replication (3.5).* Only the leader adds entries. Each append request carries the id of the entry that precedes the new entries. If the follower
+//! lacks that entry, it rejects the request and returns a hint. The leader then retries with earlier entries, skipping a whole term at a time, until
+//! the logs agree (probing). After that, the leader sends entries without waiting for each answer (pipelining, 10.2.2). A follower truncates only
+//! entries that conflict with the leader's log. Late, duplicate or reordered answers never mislead the leader.
 //!
-//! *Reads (6.4).* A read takes the commit index and waits for a quorum to answer a heartbeat round that began after the read arrived. The
-//! answers prove that no newer leader had committed anything before the read. It needs no log entry and no disk. With leases (6.4.1) a read
-//! does not wait while a quorum has promised to vote for no other node.
+//! *Commitment (3.6.2).* An entry of the leader's own term is committed once it is on the disks of a quorum. This also commits all earlier entries.
+//! The leader counts in that quorum only after its own write is durable (10.2.1). Each leader starts its term with a no-op entry, to commit the
+//! entries of earlier leaders. Append requests carry the commit index, capped at the last entry that the request covers. Heartbeats also carry it,
+//! capped at the last entry that the follower has acknowledged.
 //!
-//! *Time.* Entries carry the leader's wall clock, which is kept close to the clocks of a quorum and never falls along the log. The protocol
-//! itself does not depend on it. State machines use it, for example to expire data.
+//! *Reads (6.4).* For a read, the leader notes its commit index, starts a new heartbeat round, and waits until a quorum answers. The answers prove
+//! that no newer leader had committed anything before the read arrived. A read needs no log entry and no disk access. With leases (6.4.1), the leader
+//! skips the round as long as a quorum has promised not to vote for another node.
 //!
-//! *Leadership transfer (3.10).* A leader that is being stopped, or that an operator wants to replace, takes no more proposals, brings its
-//! successor up to date and tells it to stand for election at once. If the successor has not taken over after an election timeout, the
-//! leader takes proposals again.
+//! *Time.* Each entry has a timestamp from the leader's wall clock. The leader keeps the timestamps close to the clocks of a quorum, and they never
+//! decrease along the log. The protocol itself does not depend on timestamps. State machines use them, for example to expire data.
 //!
-//! *Members (chapter 4).* A membership is an entry, in force as soon as it is in a log. Voters change through a joint membership, in which
-//! a majority of the old set and a majority of the new set must agree. Only one change is under way at a time, and none begins before an
-//! entry of the leader's own term is committed. Learners receive the log and never count; a learner that has caught up is promoted. Node
+//! *Leadership transfer (3.10).* A leader transfers its leadership when it shuts down, or when an operator requests it. The leader stops accepting
+//! proposals, brings its successor up to date, and tells the successor to start an election at once. If the successor has not taken over after an
+//! election timeout, the leader accepts proposals again.
+//!
+//! *Members (chapter 4).* A membership is a log entry. It takes effect as soon as it is in a node's log. Voters change through a joint membership, in
+//! which a majority of the old voters and a majority of the new voters must agree. Only one change runs at a time. A leader starts no change until an
+//! entry of its own term is committed. Learners receive the log but never count in quorums. A learner that has caught up is promoted to voter. Node
 //! ids are never reused.
 //!
-//! *Durability (3.8).* [`ready::Ready`] separates messages that promise nothing from messages that depend on a write. The latter are kept
-//! in the [`ready::Barrier`] of the write, and only the proof of its fsync releases them. Writes are numbered, because a term and an index
-//! do not identify a write: an entry may be written, truncated and written again at the same index.
+//! *Durability (3.8).* [`ready::Ready`] separates two kinds of messages: some may be sent at once, and others must wait for a disk write. The
+//! [`ready::Barrier`] of a write holds the waiting messages until the fsync of that write is confirmed. Writes are numbered, because a term and an
+//! index do not identify a write: an entry may be written, truncated and written again at the same index.
 //!
-//! *Snapshots (5).* Entries that a snapshot covers are removed from the log. If a follower needs them, the leader offers the snapshot. The
-//! follower fetches it outside of the protocol, starts a new log after it, and replication continues from there. A snapshot covers only
-//! committed entries, so it is valid in every term and may come from any node.
+//! *Snapshots (5).* Entries that a snapshot covers are removed from the log. If a follower needs these entries, the leader offers the snapshot. The
+//! follower fetches the snapshot outside of the protocol, and continues its log after the snapshot's last entry. A snapshot covers only committed
+//! entries, so it is valid in every term and may come from any node.
 //!
-//! *Damage.* A node never guesses which entries its disk has lost. An entry whose bytes are lost still counts by its id: the node compares
-//! logs with it when it votes, does not stand for election, and neither acknowledges nor applies any entry after it until a peer has given
-//! the bytes back.
+//! *Damage.* A node never guesses which entries its disk has lost. If the content of an entry is lost, the node keeps the entry's id, and still uses
+//! that id to compare logs when it votes. Until a peer has sent the content again, the node does not stand for election, and neither acknowledges nor
+//! applies any later entry.
 //!
-//! *Old copies.* A node whose data folder is an older copy holds less than it acknowledged. The leader's heartbeats or the node's peers
-//! tell it so, and then it neither votes nor counts until it has caught up.
+//! *Old copies.* If a node starts from an older copy of its data folder, it may lack entries that it has acknowledged. The node learns this from the
+//! leader's heartbeats or from its peers. It then neither votes nor counts in quorums until it has caught up.
 //!
-//! *Memory.* The newest entries are in memory, bounded in bytes. Of all older entries the core knows only the terms. If a follower needs
-//! older entries, they are read back from the log ([`ready::Fetch`]).
+//! *Memory.* The core keeps the newest entries in memory, up to a limit in bytes. For older entries it keeps only the terms. If a follower needs
+//! older entries, they are read from the log on disk ([`ready::Fetch`]).
 //!
 //! # Reading order
 //!
-//! The modules below are declared in reading order: first the vocabulary, then the interface, then the data of a node, then its
-//! behaviour. The files of data import no file of behaviour. Start with `raft.rs` if you know Raft.
-//! `invariants.rs` lists on one page all rules that must hold.
+//! The modules below are declared in reading order: basic types, the interface, the data of a node, and the behaviour of a node. The modules that
+//! define data never import the modules that implement behaviour. Start with `raft.rs` if you know Raft. `invariants.rs` lists all invariants on one
+//! page.
 
 // Vocabulary: ids, entries, messages, limits.
 pub mod types;
@@ -82,7 +84,7 @@ pub mod snapshot;
 
 pub mod config;
 
-// Interface: inputs, outputs, status.
+// The modules below define the interface of the Raft core: its inputs, its outputs and its status.
 pub mod ready;
 
 pub mod stored;
@@ -102,7 +104,7 @@ mod read_index;
 
 mod state;
 
-// The behaviour of a node. The module `raft` calls the other modules of this group.
+// The modules from `raft` to `invariants` implement the behaviour of a node. `raft` is the entry point and calls the others.
 pub mod raft;
 
 mod claims;
@@ -137,7 +139,7 @@ mod behind;
 
 pub mod invariants;
 
-// Pure functions, binary formats, random numbers.
+// Helper modules for quorum calculation, keyed hashes, binary encoding and random numbers.
 pub mod quorum;
 
 pub mod seal;

@@ -132,7 +132,7 @@ impl Log {
             return false;
         }
         if let Payload::Membership(membership) = &entry.payload {
-            // The membership may be in the list already, if an earlier repair of this entry failed on a full disk.
+            // `self.memberships` may already contain this membership, if an earlier repair of this entry failed because the disk was full.
             let place = self.memberships.partition_point(|(index, _)| *index < entry.id.index);
             if self.memberships.get(place).is_none_or(|(index, _)| *index > entry.id.index) {
                 self.memberships.insert(place, (entry.id.index, Arc::clone(membership)));
@@ -359,8 +359,8 @@ impl Log {
         self.writes.0.push_back(WriteUnderWay { number, through, carries_log: false });
     }
 
-    /// The disk had no space for write `from`. Neither it nor any later write is carried out, and their entries wait again. Returns whether
-    /// write `from` contained more than term and vote.
+    /// Handles a write that failed because the disk is full; `from` is its number. Cancels this write and all later writes, and marks their entries
+    /// as unwritten again. Returns whether the failed write contained more than the term and the vote.
     pub(crate) fn on_refused(&mut self, from: WriteNumber) -> bool {
         let refused = self.writes.0.iter().find(|write| write.number == from);
         let carried_log = refused.expect("a write that is refused is under way").carries_log;

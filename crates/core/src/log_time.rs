@@ -1,15 +1,21 @@
-//! The timestamps of entries (not in the thesis): the leader's wall clock, kept close to the clocks of a quorum.
+//! The timestamps of entries (not in the thesis). They come from the leader's wall clock, but stay close to the clocks of a quorum.
 //!
-//! All nodes expire replicated data by these timestamps, which never fall. Without a limit, one wall clock that is a year ahead would
-//! expire everything at once and for good. Each heartbeat response and each vote shows the voter's wall clock. From these clocks and its
-//! own the leader computes the time that a quorum has reached. If only a minority of the clocks is wrong, this time lies between two
-//! correct clocks. The timestamp of an entry is the leader's clock, limited to within
-//! [`Config::clock_skew_max_ms`](crate::config::Config::clock_skew_max_ms) of that time, and at least the timestamp of the entry before.
-//! After a pause the clock readings are old, and the timestamp may be ahead of them by their age.
+//! All nodes use these timestamps to expire replicated data, and timestamps never decrease. Without a limit, a leader whose clock is a year ahead
+//! would expire all such data at once.
 //!
-//! A new leader starts with the clocks of its voters. If they do not know the time, its entries count on from the timestamp of
-//! the entry before until a quorum has shown its clocks. No leader steps down and no request is refused because of clocks. While the log is
-//! ahead of the clocks, its time runs at half speed, and data expires a little later.
+//! Each heartbeat response and each vote carries the sender's wall clock. From these readings and its own clock, the leader computes the *quorum
+//! time*: the latest time that the clocks of a quorum have all reached. If only a minority of the clocks is wrong, the quorum time lies between two
+//! correct clocks.
+//!
+//! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus
+//! [`Config::clock_skew_max_ms`](crate::config::Config::clock_skew_max_ms). There are three special cases:
+//!
+//! - The readings are old, for example because the leader's process was suspended. Then the upper limit grows: if the readings are one minute old,
+//!   the timestamp may be one minute ahead of the quorum time.
+//! - The leader has no readings from a quorum yet. Then timestamps continue from the previous entry's timestamp, at half the speed of real time.
+//! - The previous entry's timestamp is ahead of the clocks. Then timestamps also advance at half speed, and data expires a little later.
+//!
+//! A wrong wall clock never makes a leader step down or refuse a request.
 
 use crate::level::Level;
 use crate::message::Message;
@@ -34,14 +40,16 @@ impl Raft {
         if planted::is(Bug::LeaderTrustsItsClock) {
             return own_ms.max(before);
         }
-        // Timestamps advance at least at half the speed of the uptime. Otherwise, after the wall clocks were briefly an hour ahead, timestamps and
-        // timers would stop for an hour. Each uptime is halved before the subtraction, because half of a small difference would round to 0.
+        // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
+        // timestamps and timers would stop for an hour.
+        //
+        // The code computes `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are 1 ms apart.
         let slow = before.saturating_add(self.uptime_ms() / 2 - self.log.last_uptime_ms / 2);
         if reached == 0 {
             return slow;
         }
-        // The peers' clock readings may be old, for example after the process was suspended. So the timestamp may exceed them by their age. Otherwise
-        // the timestamp would lie in the past, and a timer that the entry sets would fire early.
+        // The peers' clock readings may be old, for example after this process was suspended. So allow the timestamp to be up to `age_ms` ahead of
+        // the readings. Otherwise the timestamp would lie in the past, and a timer that the entry sets would fire early.
         let age_ms = self.led_ms() - leader.clocks.read_after_ms;
         let ahead_ms = if planted::is(Bug::OldClocksHoldTimeBack) { bound } else { bound.max(age_ms) };
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
@@ -106,7 +114,7 @@ impl Raft {
             return;
         }
         if wall_ms == 0 {
-            // The peer was restarted and does not know the time yet.
+            // The peer has restarted and has not read its wall clock yet.
             peer.clock = None;
             return;
         }
@@ -125,7 +133,8 @@ impl Raft {
         }
     }
 
-    /// Computes the time that a quorum has reached. Runs for each tick, each answer and each membership change, but not for each entry.
+    /// Computes the latest time that the wall clocks of a quorum have all reached. Runs on each tick, each new clock reading from a peer, and each
+    /// membership change, but not for each entry.
     pub(crate) fn weigh_clocks(&mut self) {
         let shown = |peer: &Progress| peer.clock.map_or(0, |shown| shown.wall_ms);
         let reached_ms = self.quorum_reached(&self.membership(), self.wall_ms, shown);

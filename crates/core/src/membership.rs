@@ -298,7 +298,7 @@ impl Membership {
         next
     }
 
-    /// Removes promotions and addresses of nodes that are not members.
+    /// Cleans up after a membership change: drops the addresses of non-members, and cancels the planned promotions of nodes that are no longer learners.
     fn drop_strangers(&mut self) {
         let members = self.members();
         self.addresses.retain(|node, _| members.contains(node));

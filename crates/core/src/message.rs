@@ -24,7 +24,7 @@ pub struct Standing {
     pub priority: u8,
     /// How many ticks the peer's disk needs for a write, the write under way included.
     pub disk_ticks: u32,
-    /// The peer gave up the leadership as unfit a short time ago.
+    /// Whether the peer recently gave up the leadership because its disk was too slow or its entries did not reach the followers.
     pub rests: bool,
     /// The peer can acknowledge no more entries for now: its disk or its in-memory window is full, or it has lost data.
     pub full: bool,
@@ -51,7 +51,7 @@ impl Default for Standing {
 pub struct Loss {
     /// The peer's random id for this data loss, never 0. With it the peer ignores the leader's answers about an earlier loss.
     pub number: u64,
-    /// The last entry of the leader's log when the leader first heard of the loss. The peer counts in quorums again once it holds this entry.
+    /// The last entry of the leader's log when the leader learned that the peer had lost data. The peer counts in quorums again once it holds this entry.
     pub through: EntryId,
 }
 
@@ -142,11 +142,11 @@ pub enum Message {
     HeartbeatResponse {
         /// The number of the answered round; 0 if the heartbeat was of an older term than the answer.
         round: u64,
-        /// How fit the peer is to lead.
+        /// The peer's report on whether it could take over the leadership, including its priority and its disk speed.
         standing: Standing,
         /// The peer's wall clock in milliseconds since 1970; 0 if the peer does not know it.
         wall_ms: u64,
-        /// The feature level that the peer's binary supports; both numbers are 0 if the peer does not report it. The protocol only carries it.
+        /// The highest feature level that the peer's binary supports. If the peer does not report a level, `features.engine` and `features.machine` are 0.
         features: Level,
         /// For this many microseconds of its own clock, counted from the arrival of the heartbeat, the peer votes for no other node, not
         /// even after a crash (thesis 6.4.1). 0 if the peer promises nothing.
@@ -156,8 +156,8 @@ pub enum Message {
         /// A keyed hash of the term ([`seal`](crate::seal)). The leader returns it in heartbeats, as proof that the peer has answered in this term.
         seal: u64,
     },
-    /// Damaged node to any peer, on a timer: a request for entries whose bytes the disk has lost. It means the same in every term, because
-    /// an id identifies one entry.
+    /// Asks a peer for entries that are damaged on the sender's disk. The sender repeats the request periodically. The receiver answers regardless of
+    /// its current term, because an `EntryId` always names the same entry.
     RepairRequest {
         /// The ids of the lost entries, ascending; at most 256.
         wanted: Vec<EntryId>,
@@ -206,7 +206,8 @@ impl Message {
 /// Why a node stands for election.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Ground {
-    /// The node has heard no leader for a while. A voter that hears a leader refuses and keeps its term (thesis 4.2.3).
+    /// The candidate has not heard from a leader for an election timeout. If a voter still hears from a leader, that voter refuses its vote and does
+    /// not adopt the candidate's term (thesis 4.2.3).
     Silence,
     /// An operator requested the election. Voters consider the request even if a leader is alive, unless a lease promise forbids it.
     Operator,

@@ -66,19 +66,20 @@ impl Raft {
         match self.transfer_target(None) {
             Ok(to) if self.can_take_over(to) => self.give_way(to, DISK_FULL),
             Err(ClusterRefusal::TransferUnderWay { .. }) => {}
-            // This node is a candidate, or no successor is ready. Step down now: a leader with a full disk takes no proposals while it waits.
+            // Become a follower at once. A candidate has no leadership to transfer. A leader does not wait for a successor to become ready, because
+            // it cannot accept proposals while its disk is full.
             Ok(_) | Err(_) => self.become_follower(None, DISK_FULL),
         }
     }
 
-    /// Counts down to the next write attempt on a full disk. Ends the pause if the attempt is due and there is nothing to write.
+    /// While the disk is full, counts down to the next write retry. If the retry is due and there is nothing to write, the node resumes normal operation.
     pub(crate) fn on_pause_tick(&mut self, elapsed: u64) {
         if let Some(pause) = &mut self.pause {
             pause.retry_in_ticks = pause.retry_in_ticks.saturating_sub(elapsed);
         }
         let waits = self.log_waits() || self.hard_state_is_new;
         if self.pause.is_some() && self.may_write_log() && !waits {
-            // There is nothing to retry, so end the pause. The next write will show whether the disk is still full.
+            // There is no write to retry, so stop treating the disk as full. The next write will show whether the disk has space.
             self.resume();
         }
     }
@@ -104,7 +105,7 @@ impl Raft {
         self.may_write_log() || self.pause.is_none_or(|pause| !pause.hard_state_waits)
     }
 
-    /// If the disk is full, records write `number` as the retry that tests whether there is space again.
+    /// If the disk is full, stores `number` in `pause.trying`. The write with this number is a retry: its result shows whether the disk has space again.
     pub(crate) fn on_trial(&mut self, number: WriteNumber) {
         if let Some(pause) = &mut self.pause {
             assert!(pause.trying.is_none(), "one trial at a time");
@@ -113,7 +114,7 @@ impl Raft {
         }
     }
 
-    /// All writes up to `number` are durable. Ends the pause if the retry on the full disk is one of them.
+    /// Called when all writes up to `number` are durable. If one of them was a retry after a full disk, the node resumes normal operation.
     pub(crate) fn on_room(&mut self, number: WriteNumber) {
         if self.installing.as_ref().is_some_and(|(write, _)| *write <= number) {
             self.installing = None;
@@ -156,5 +157,5 @@ impl Raft {
     }
 }
 
-/// The reason why a paused node does not lead.
+/// The reason that a node reports when it gives up the leadership or its candidacy because its disk is full.
 pub(crate) const DISK_FULL: &str = "its disk is full";

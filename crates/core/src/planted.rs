@@ -6,210 +6,214 @@
 /// A deliberate bug that the simulator can turn on to test its own checks.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Bug {
-    /// Votes, acknowledgements and vote requests leave before their fsync.
+    /// Planted bug: a node sends votes, acknowledgements and vote requests before it has persisted the state that they depend on.
     PromiseBeforeFsync,
-    /// A new term is written without its vote.
+    /// Planted bug: a new term is written without its vote.
     VoteNotPersisted,
-    /// A node that stops leading or standing for election forgets its vote.
+    /// Planted bug: a leader or candidate forgets its vote when it steps down.
     VoteErasedOnStepDown,
-    /// An entry of an older term is committed because a quorum holds it.
+    /// Planted bug: a leader commits an entry of an older term just because a quorum holds that entry.
     OldTermCommittedByCount,
-    /// The leader counts its own copy of an entry for the commit before that copy is on disk.
+    /// Planted bug: the leader counts its own copy of an entry for the commit before that copy is on disk.
     OwnEntriesCountedUnsynced,
-    /// Reads do not wait for the first commit of the leader's term.
+    /// Planted bug: a new leader answers reads before it has committed an entry of its own term.
     ReadBeforeOwnCommit,
-    /// Reads do not wait for a heartbeat round.
+    /// Planted bug: reads do not wait for a heartbeat round.
     ReadWithoutRound,
-    /// Reads get the time of the leader's wall clock, not that of the log.
+    /// Planted bug: a read sees the leader's raw wall clock as the current time, instead of the timestamp that a new entry would get.
     ReadShowsOwnClock,
-    /// While the voters change, reads do not wait for the answers of the old ones.
+    /// Planted bug: while the voters change, reads do not wait for the answers of the old ones.
     ReadsIgnoreOldVoters,
-    /// An answer to an old heartbeat round confirms the newest one.
+    /// Planted bug: an answer to an old heartbeat round confirms the newest one.
     OldRoundConfirmsNew,
-    /// A follower truncates and rewrites entries that already equal the leader's, even committed ones.
+    /// Planted bug: a follower truncates and rewrites entries that already match the leader's log, even if they are committed.
     CommittedEntriesTruncated,
-    /// A follower truncates its log after the last entry of each append request, even if the request is outdated.
+    /// Planted bug: a follower truncates its log after the last entry of each append request, even if the request is outdated.
     StaleAppendShortensLog,
-    /// A follower commits beyond the last entry of an append request, where its log may differ from the leader's.
+    /// Planted bug: a follower advances its commit index beyond the last entry of an append request. Its later entries may differ from the leader's.
     CommitBeyondCovered,
-    /// A heartbeat carries the leader's commit index unchanged, even if the peer lacks entries.
+    /// Planted bug: the leader does not cap the commit index in a heartbeat at the last entry that the peer has acknowledged.
     HeartbeatCommitNotCapped,
-    /// Entries are replaced while their write is pending. When that write completes, the unwritten replacements count as durable.
+    /// Planted bug: entries are replaced while their write is pending. When that write completes, the unwritten replacements count as durable.
     OvertakenWriteAcknowledges,
-    /// A new leader assumes that peers still hold the entries that they held in an earlier term.
+    /// Planted bug: a new leader assumes that each peer already holds the leader's whole log, instead of starting with a match index of 0.
     MatchOfEarlierTermKept,
-    /// An acknowledgement of an older term is counted.
+    /// Planted bug: a leader counts an append response from an older term as a valid acknowledgement.
     OldAcknowledgementCounted,
-    /// A vote is given to a candidate whose log is older.
+    /// Planted bug: a node votes for a candidate whose log is less up to date than its own.
     VoteForOlderLog,
-    /// Pre-votes are granted while a leader is heard.
+    /// Planted bug: a node grants pre-votes although it still hears from a leader.
     PreVoteWhileLeaderLives,
-    /// A leader that reaches no quorum continues to lead.
+    /// Planted bug: a leader that reaches no quorum continues to lead.
     NoCheckQuorum,
-    /// A candidate's vote for itself counts before it is durable.
+    /// Planted bug: a candidate's vote for itself counts before it is durable.
     OwnVoteCountedUnsynced,
-    /// A candidate whose own vote still waits for its disk raises the term at every timeout.
+    /// Planted bug: a candidate starts a new election at every timeout, even if it has not yet persisted its vote for itself.
     TermsRaisedWhileDiskWaits,
-    /// Entries that were read from disk for a peer are sent although the peer's next index has changed since.
+    /// Planted bug: entries that were read from disk for a peer are sent although the peer's next index has changed since.
     StaleFetchUsed,
-    /// A candidate does not follow the leader of its term.
+    /// Planted bug: a candidate does not become a follower when it hears from the leader of its term.
     CandidateIgnoresLeader,
-    /// A leader hands over to a node that lacks entries.
+    /// Planted bug: a leader transfers the leadership to a node that lacks entries.
     TransferToLaggingNode,
-    /// A leader hands over to a node that may not vote yet.
+    /// Planted bug: a leader transfers the leadership to a node that is not yet allowed to vote.
     SuccessorMayNotVote,
-    /// A leader still takes proposals during a transfer.
+    /// Planted bug: a leader still takes proposals during a transfer.
     ProposalsTakenWhileHandingOver,
-    /// A leader waits for ever for a successor that does not take over.
+    /// Planted bug: a leader waits for ever for a successor that does not take over.
     TransferNeverGivenUp,
-    /// A leader whose writes do not progress does not step down, and neither does a leader of lower priority.
+    /// Planted bug: a leader keeps the leadership even if its disk is too slow, its entries do not reach the followers, or another voter has a higher priority.
     UnfitLeaderStays,
-    /// A leader blames itself for the lag of a follower that was offline, and steps down although it still commits.
+    /// Planted bug: a leader blames itself for the lag of a follower that was offline, and steps down although it still commits.
     AbsenceAccusesLeader,
-    /// A node that gave up the leadership as unfit skips its backoff, and may lead again at once.
+    /// Planted bug: a node that gave up the leadership, for example because of a slow disk, skips its backoff time. It can become the leader again at once.
     UnfitNodeTakesTheLeadBack,
-    /// A voter donates entries to a candidate with a shorter log, without checking that the logs agree at the candidate's last entry.
+    /// Planted bug: a voter donates entries to a candidate with a shorter log, without checking that the logs agree at the candidate's last entry.
     DonationByLength,
-    /// A node of priority 0 stands for election like any other.
+    /// Planted bug: a node of priority 0 stands for election like any other.
     PriorityZeroElected,
-    /// A node whose disk is full acknowledges entries that it could not write.
+    /// Planted bug: a node whose disk is full acknowledges entries that it could not write.
     PausedNodeAcknowledges,
-    /// A leader whose disk is full continues to lead and takes proposals.
+    /// Planted bug: a leader whose disk is full continues to lead and takes proposals.
     PausedNodeLeads,
-    /// A membership is in force only when it is committed.
+    /// Planted bug: a membership takes effect only when its entry is committed, instead of when the entry is appended.
     MembershipUsedWhenCommitted,
-    /// A node that starts forgets all memberships except the first one.
+    /// Planted bug: a node that starts forgets all memberships except the first one.
     MembershipLostOnRestart,
-    /// A membership is changed before an entry of the leader's own term is committed.
+    /// Planted bug: a membership is changed before an entry of the leader's own term is committed.
     ChangeBeforeOwnCommit,
-    /// Learners count like voters.
+    /// Planted bug: learners count like voters.
     LearnerCounted,
-    /// A removed node still counts in the quorum for commits.
+    /// Planted bug: a removed node still counts in the quorum for commits.
     RemovedNodeCounted,
-    /// In a joint membership the new voters decide alone.
+    /// Planted bug: in a joint membership, a majority of the new voters counts as a quorum, without a majority of the old voters.
     OldVotersNotAsked,
-    /// The term has only three bits, so that it overflows during a run.
+    /// Planted bug: the term has only three bits, so that it overflows during a run.
     TermWraps,
-    /// The log's sync does nothing and reports success.
+    /// Planted bug: the log's sync does nothing and reports success.
     SyncSkipped,
-    /// The log continues after a failed fsync and trusts the next fsync, although data may have been lost.
+    /// Planted bug: the log continues after a failed fsync and trusts the next fsync, although data may have been lost.
     FailedSyncRetried,
-    /// The name of a new segment is not made durable.
+    /// Planted bug: the log does not fsync the directory after it creates a segment file, so the file can disappear in a crash.
     SegmentNameNotSynced,
-    /// A new segment does not contain the term and the vote.
+    /// Planted bug: the log omits the current term and vote from the header of a new segment file.
     SegmentWithoutVote,
-    /// Damage at the end of the log is truncated like a torn tail.
+    /// Planted bug: recovery mistakes damaged data at the end of the log for a write that a crash interrupted, and truncates that data.
     DamageCutAsTornTail,
-    /// Recovery does not record that a damaged batch was durable, so the next start may truncate the batch as a torn tail.
+    /// Planted bug: recovery does not record that a damaged batch of entries had been persisted. The next start may then mistake the batch for an
+    /// interrupted write, and truncate it.
     DamageProofForgotten,
-    /// A last batch that was written to the wrong place is truncated like a torn tail.
+    /// Planted bug: a last batch that was written to the wrong place is truncated like a torn tail.
     MisdirectedBatchCut,
-    /// A new log is created in place of a lost one, so the node can vote again.
+    /// Planted bug: if all segment files of the log are missing, the node starts with an empty log instead of reporting an error. It may then vote
+    /// twice in one term.
     LostLogMadeAnew,
-    /// The log is compacted although the snapshot is not on the disk yet.
+    /// Planted bug: a node does not fsync a new snapshot file before it compacts the log.
     SnapshotNotSynced,
-    /// The log is compacted before the file name of the snapshot is durable.
+    /// Planted bug: a node does not fsync the directory of a new snapshot file before it compacts the log. The file can disappear in a crash.
     SnapshotNameNotSynced,
-    /// A received snapshot is installed although it is older than the commit index.
+    /// Planted bug: a received snapshot is installed although it is older than the commit index.
     OldSnapshotInstalled,
-    /// A node compares the end of an offered snapshot with its log by index alone.
+    /// Planted bug: when a follower checks whether its log holds the last entry of an offered snapshot, it compares only the index and ignores the term.
     OfferJudgedByIndex,
-    /// The applier keeps its old membership when it restores a snapshot.
+    /// Planted bug: the applier keeps its old membership when it restores a snapshot.
     MembersOfSnapshotIgnored,
-    /// Compaction removes all segments before the one with the first remaining entry, even if a repair has moved that entry to a later segment. The
-    /// entries that follow it may then be lost.
+    /// Planted bug: compaction finds the segment file that holds the first entry to keep, and deletes all earlier segments. If a repair has moved
+    /// that entry to a later segment, the deleted segments may contain entries that are still needed.
     SegmentsCutByPlace,
-    /// The versions of a machine are ordered as texts, so 9 comes after 10.
+    /// Planted bug: the versions of a machine are ordered as texts, so 9 comes after 10.
     VersionsOrderedAsText,
-    /// A node that installs a snapshot does not adopt its term.
+    /// Planted bug: a node that installs a snapshot does not adopt its term.
     SnapshotTermIgnored,
-    /// The timeouts of declared machines are forgotten when a snapshot is restored.
+    /// Planted bug: the timeouts of declared machines are forgotten when a snapshot is restored.
     TimeoutsLostByRestore,
-    /// The limit on the number of instances in a state of a declared machine is not checked.
+    /// Planted bug: the limit on the number of instances in a state of a declared machine is not checked.
     LimitIgnored,
-    /// The `take` operation of a declared machine picks a newer instance instead of the instance that has waited longest.
+    /// Planted bug: the `take` operation of a declared machine picks a newer instance instead of the instance that has waited longest.
     NewestTaken,
-    /// A failed transaction does not roll back its earlier steps.
+    /// Planted bug: a failed transaction does not roll back its earlier steps.
     TransactionHalfDone,
-    /// Migrating an instance of a declared machine to another version restarts its running timeout.
+    /// Planted bug: migrating an instance of a declared machine to another version restarts its running timeout.
     MigrationRestartsTimeouts,
-    /// The change feed has no event for a transition after a timeout.
+    /// Planted bug: the change feed has no event for a transition after a timeout.
     FeedForgetsTimeouts,
-    /// The change feed keeps the events of a transaction that has failed.
+    /// Planted bug: the change feed keeps the events of a failed transaction.
     FeedKeepsFailedSteps,
-    /// A snapshot omits the client sessions and idempotency keys.
+    /// Planted bug: a snapshot omits the client sessions and idempotency keys.
     SnapshotWithoutSessions,
-    /// A snapshot of a feature level that the binary does not support is fetched and installed.
+    /// Planted bug: a snapshot of a feature level that the binary does not support is fetched and installed.
     NewerSnapshotInstalled,
-    /// After a snapshot is installed, the file LOG names the first segment of the new log before that segment exists.
+    /// Planted bug: after a snapshot is installed, the file LOG names the first segment of the new log before that segment exists.
     LogNamedBeforeItsSegment,
-    /// A damaged node acknowledges entries after the damaged one.
+    /// Planted bug: a node acknowledges entries that come after a damaged entry in its log.
     DamageAcknowledged,
-    /// A node whose log is damaged stands for election.
+    /// Planted bug: a node whose log is damaged stands for election.
     DamagedNodeCampaigns,
-    /// A damaged entry is replaced by a peer's entry at that index, even of another term.
+    /// Planted bug: a damaged entry is replaced by a peer's entry at that index, even of another term.
     RepairedByIndexAlone,
-    /// A node that has just started votes before its peers had time to tell it that its data folder is an older copy.
+    /// Planted bug: a node that has just started votes before its peers had time to tell it that its data folder is an older copy.
     VotesBeforeGreeting,
-    /// A follower does not notice that it lacks an entry that it has acknowledged.
+    /// Planted bug: a follower does not notice that it lacks an entry that it has acknowledged.
     LossNotNoticed,
-    /// A node that is behind votes and stands for election.
+    /// Planted bug: a node votes and stands for election although it knows that it has lost acknowledged entries.
     OlderCopyVotes,
-    /// A leader counts the acknowledgements of a node that is behind.
+    /// Planted bug: when a leader computes the commit index, it counts a node that has lost acknowledged entries and has not caught up yet.
     OlderCopyCounted,
-    /// A node that is behind votes again before it has caught up.
+    /// Planted bug: a node that has lost acknowledged entries resumes voting before it has caught up with the leader.
     TrustedBeforeCaughtUp,
-    /// The oldest idempotency key becomes the newest when a snapshot is restored.
+    /// Planted bug: the oldest idempotency key becomes the newest when a snapshot is restored.
     KeysRestoredInOtherOrder,
-    /// A repeated request of a session is applied again.
+    /// Planted bug: a repeated request of a session is applied again.
     RepeatedRequestApplied,
-    /// The session table stores an error instead of the real reply to an applied request, so a retry gets the error.
+    /// Planted bug: the session table stores an error instead of the real reply to an applied request, so a retry gets the error.
     FailureKeptAsAnswer,
-    /// A retried request is applied although its idempotency key may have been evicted, so it may be applied twice.
+    /// Planted bug: a retried request is applied although its idempotency key may have been evicted, so it may be applied twice.
     ForgottenKeyApplied,
-    /// A command sees the node's own clock instead of the entry's time.
+    /// Planted bug: a command sees the node's own clock instead of the entry's time.
     LocalClockInApply,
-    /// Commands are applied at the highest feature level of the local binary, instead of the feature level of the cluster.
+    /// Planted bug: a node applies commands at the highest feature level that its own binary supports, instead of the cluster's feature level.
     LevelOfTheBinary,
-    /// A leader uses its own wall clock for timestamps, without regard to the clocks of the others.
+    /// Planted bug: a leader uses its own wall clock for timestamps, without regard to the clocks of the others.
     LeaderTrustsItsClock,
-    /// After a pause, the old clock readings of the peers hold back the timestamps of new entries.
+    /// Planted bug: the leader limits timestamps by its peers' clock readings, but ignores the age of these readings. After the leader's process was
+    /// suspended, new entries get timestamps in the past.
     OldClocksHoldTimeBack,
-    /// The last clock reading of a dead peer counts for ever.
+    /// Planted bug: the leader never forgets the last clock reading of a dead peer, and keeps using it to compute timestamps.
     DeadClockCounted,
-    /// The promise of a node that has lost acknowledged data counts for the leader's lease.
+    /// Planted bug: a leader counts a peer's promise towards its lease although that peer has lost acknowledged data.
     OlderCopyPromises,
-    /// A leader relies on a promise for its full length, without regard to clock drift.
+    /// Planted bug: a leader uses the full duration of a peer's promise for its lease, with no margin for clock drift.
     LeaseIgnoresDrift,
-    /// The leader measures its lease from the arrival of a heartbeat response, instead of the send time of the heartbeat.
+    /// Planted bug: the leader measures its lease from the arrival of a heartbeat response, instead of the send time of the heartbeat.
     LeaseFromReceipt,
-    /// A peer that gives no promise counts as if it had promised.
+    /// Planted bug: a leader counts a peer towards its lease although the peer's heartbeat response contains no promise.
     LeaseWithoutPromise,
-    /// Leases and promises are measured by the wall clock.
+    /// Planted bug: leases are measured with the wall clock instead of the monotonic clock.
     LeaseByWallClock,
-    /// A leader still answers reads by its lease during a transfer.
+    /// Planted bug: a leader still answers reads by its lease during a transfer.
     TransferKeepsLease,
-    /// A late TimeoutNow also cancels promises made after it was sent.
+    /// Planted bug: a late TimeoutNow also cancels promises made after it was sent.
     OldWordFreesVoters,
-    /// A node votes at once after a restart, although a leader's lease may still rely on the node's promise not to vote.
+    /// Planted bug: a node votes at once after a restart, although a leader's lease may still rely on the node's promise not to vote.
     RestartedFollowerVotes,
-    /// A leader takes proposals without a limit for uncommitted entries.
+    /// Planted bug: a leader takes proposals without a limit for uncommitted entries.
     UncommittedBytesUnbounded,
-    /// A leader ignores the limit on the bytes of unacknowledged entries for a peer.
+    /// Planted bug: a leader ignores the limit on the bytes of entries that are in flight to a peer.
     InflightBytesUnbounded,
-    /// A node ignores the limit on the bytes of pending proposals.
+    /// Planted bug: a node ignores the limit on the bytes of pending proposals.
     PendingBytesUnbounded,
-    /// A leader drops entries from memory as soon as all peers hold them, before it has persisted and applied them.
+    /// Planted bug: a leader drops an entry from memory as soon as all peers hold the entry, even if the leader has not yet persisted and applied it.
     ReplicatedEvictedUnsynced,
-    /// A leader drops entries that a peer still needs from memory, although the window is not full.
+    /// Planted bug: a leader drops entries that a peer still needs from memory, although the window is not full.
     NeededEntriesEvicted,
-    /// A log entry that is meant to fire the state machine's timer calls `wake` even if the timer is not due.
+    /// Planted bug: a log entry that is meant to fire the state machine's timer calls `wake` even if the timer is not due.
     WokenWithoutTimer,
-    /// A leader appends forwarded commands without checking them.
+    /// Planted bug: a leader appends forwarded commands without checking them.
     ForwardedCommandsUnchecked,
-    /// A node adopts any term, however high.
+    /// Planted bug: a node adopts any term, however high.
     TermOfAnyHeight,
-    /// A follower accepts entries that replace committed ones or have falling timestamps, from any peer.
+    /// Planted bug: a follower does not validate messages from a node that claims to be the leader. For example, it accepts entries that replace
+    /// committed entries or have decreasing timestamps.
     ClaimsOfLeadersUnchecked,
 }
 
@@ -224,7 +228,7 @@ pub const fn is(_bug: Bug) -> bool {
 #[cfg(not(feature = "planted"))]
 const _: () = assert!(!is(Bug::PromiseBeforeFsync) && !is(Bug::LocalClockInApply), "nothing is planted");
 
-/// A stub for the fake local clock that planted bugs read. Without the feature `planted` it is never called.
+/// Always returns 0. This stub exists only so that the code of the planted bugs compiles without the feature `planted`. It is never called.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 pub const fn local_ms() -> u64 {

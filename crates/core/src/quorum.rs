@@ -10,15 +10,15 @@ use crate::types::NodeId;
 /// The result of counting the votes or pre-votes of an election.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum PollResult {
-    /// A quorum said yes.
+    /// The candidate has won: a quorum granted the vote or pre-vote.
     Won,
-    /// No quorum can say yes any more.
+    /// The candidate has lost: so many voters refused the vote or pre-vote that a quorum is no longer possible.
     Lost,
     /// The result is still open: it depends on voters that have not answered.
     Pending,
 }
 
-/// The result of a poll. `answer` gives the answer of a node, or `None` if it has not answered.
+/// Counts the votes or pre-votes of an election. `answer` returns whether a node granted its vote, or `None` if the node has not answered.
 pub fn poll_result(membership: &Membership, answer: impl Fn(NodeId) -> Option<bool>) -> PollResult {
     if has_quorum(membership, |node| answer(node) == Some(true)) {
         PollResult::Won

@@ -49,7 +49,7 @@ pub enum Input {
     /// The disk had no space for write `from`. That write and all later pending writes are not carried out, so they do not change the log. The caller
     /// must drop all writes until it gets a write with [`Write::after_refusal`] set.
     NoRoom {
-        /// The first write that is not carried out.
+        /// The number of the write that failed because the disk was full.
         from: WriteNumber,
     },
     /// The state machine has applied all entries up to this index. The core may drop them from memory.
@@ -139,7 +139,7 @@ pub struct Ready {
     pub apply_through: Index,
     /// Entries to read back from the log, each answered by [`Input::Fetched`] or [`Input::FetchedForRepair`].
     pub fetches: Vec<Fetch>,
-    /// Transfers of the leadership and changes of the membership that have ended, each exactly once.
+    /// The leadership transfers and membership changes that have ended: the ticket of each request, and its result. Each request is reported exactly once.
     pub ended: Vec<(u64, ClusterEnd)>,
     /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or any node
     /// that answers a repair request. An offer is repeated until this node has caught up.
@@ -225,7 +225,7 @@ impl Durable {
 pub struct Fetch {
     /// The peer that needs the entries.
     pub peer: NodeId,
-    /// Why the peer needs the entries. This decides which `Input` must return them.
+    /// Why the peer needs entries from the log. The purpose decides which `Input` the caller must use to deliver the entries that it has read.
     pub purpose: FetchFor,
     /// The index of the first entry to read.
     pub from: Index,
@@ -240,7 +240,8 @@ pub struct Fetch {
 pub enum FetchFor {
     /// The peer needs entries that the leader no longer has in memory. The answer is [`Input::Fetched`].
     Append,
-    /// The peer has lost the entries, or needs them to become the leader. The answer is [`Input::FetchedForRepair`].
+    /// The peer has lost entries, or is a candidate that needs more entries to become the leader. The caller delivers the entries with
+    /// [`Input::FetchedForRepair`].
     Repair,
 }
 
@@ -268,7 +269,7 @@ pub enum ClusterEnd {
     /// The request succeeded: the membership change is committed, or the target of the transfer already leads. A node that was added as a
     /// voter starts as a learner, and is promoted automatically.
     Done {
-        /// The node that the change has added, if any. For a transfer, the node that already leads.
+        /// After a membership change: the added node, if any. After a leadership transfer: the requested successor, which was already the leader.
         node: Option<NodeId>,
     },
     /// This node has stopped leading during a transfer. Most likely the successor leads, or will lead in a moment.
@@ -317,7 +318,7 @@ pub enum Fact {
         /// The node that is to become the leader.
         to: NodeId,
     },
-    /// A candidate received entries that its log lacked from a voter.
+    /// A voter sent this candidate entries that the candidate lacked. The candidate has appended them to its log.
     Adopted {
         /// The voter that sent the entries.
         from: NodeId,
@@ -368,8 +369,8 @@ pub enum Fact {
         /// The last damaged entry of the log.
         last: EntryId,
     },
-    /// The leader advanced its commit index because of a peer's repair request. The peer has lost its snapshot, and the entries that the snapshot
-    /// covered count as acknowledged by that peer.
+    /// The leader advanced its commit index because a peer reported a lost snapshot. A snapshot covers only committed entries. So the leader counts
+    /// the report as the peer's acknowledgement of the covered entries.
     CommittedElsewhere {
         /// The entry at the new commit index.
         last: EntryId,

@@ -47,7 +47,7 @@ impl Raft {
         Some(due.saturating_sub(self.repair.elapsed_ticks))
     }
 
-    /// Whether this node needs a peer to send it damaged entries or a replacement for its lost snapshot.
+    /// Whether this node needs data from a peer: intact copies of damaged entries, or a replacement for a lost snapshot.
     fn wants_repair(&self) -> bool {
         self.log.damage.state_lost || self.log.damage.missing().next().is_some()
     }
@@ -64,7 +64,7 @@ impl Raft {
         peers.extend(self.config.addresses.keys());
         peers.extend(&self.repair.heard);
         peers.remove(&self.config.node);
-        // The leader is asked only if no other node is left, because it has the most work.
+        // The leader is the busiest node, so it gets the repair request last.
         let leader = self.leader();
         self.repair.unasked = peers.into_iter().collect();
         self.repair.unasked.sort_by_key(|peer| (Some(*peer) != leader, *peer));
@@ -122,7 +122,10 @@ impl Raft {
         self.read_for(from, None, first.index, through);
     }
 
-    /// Reads entries back for a damaged peer, or for a candidate whose log ends with `donated_after`. Returns false if another read is under way.
+    /// Requests a disk read of entries to send to `peer`. Returns false if an earlier read of this kind is still under way.
+    ///
+    /// If `donated_after` is `None`, the peer needs the entries to repair its log. Otherwise the peer is a candidate that lacks the entries, and its
+    /// log ends with `donated_after`.
     pub(crate) fn read_for(
         &mut self,
         peer: NodeId,
@@ -250,7 +253,7 @@ impl Raft {
 
 /// The maximum number of entry ids in one repair request.
 pub(crate) const REPAIR_IDS_MAX: usize = 256;
-/// A damaged node remembers at most this many senders.
+/// A node with damaged data remembers the peers that send it messages, to ask them for repairs. This is the maximum number of such peers.
 const HEARD_LEN_MAX: usize = 32;
 /// The longest pause between two unsuccessful repair rounds, in election timeouts.
 const REPAIR_PAUSE_TIMEOUTS_MAX: u64 = 8;

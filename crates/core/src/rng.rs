@@ -51,8 +51,8 @@ impl Rng {
 mod tests {
     use super::Rng;
 
-    /// A change of the stream would change the meaning of every recorded seed. The expected values were computed with the reference
-    /// implementations of both generators.
+    /// A seed must always give the same random numbers, or recorded seeds would no longer reproduce their runs. The expected values come from the
+    /// reference implementations of SplitMix64 and xoshiro256**.
     #[test]
     fn the_stream_of_a_seed_never_changes() {
         let mut rng = Rng::new(0);

@@ -10,9 +10,9 @@ use crate::types::{Index, NodeId};
 /// A role with its state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum RoleState {
-    /// Takes entries from the leader of the current term, or waits for a leader (`None`).
+    /// The node is a follower. The value is the leader of the current term, or `None` if no leader is known.
     Follower(Option<NodeId>),
-    /// Asks whether it could win an election.
+    /// The node asks the voters whether they would vote for it (pre-vote), before it starts an election.
     PreCandidate(Candidate),
     /// Stands for election.
     Candidate(Candidate),
@@ -64,9 +64,9 @@ pub(crate) struct Leader {
 /// A leadership transfer that is under way (`transfer.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Transfer {
-    /// The operator's request that is answered at the end; none if the leader hands over by itself.
+    /// The ticket of the operator's request for this leadership transfer. `None` if the leader started the transfer on its own.
     pub(crate) ticket: Option<u64>,
-    /// The successor. Unless `is_named` is set, the leader may choose another node while this one cannot take over.
+    /// The node that is to become the leader. If this successor cannot take over and `is_named` is false, the leader may choose a different successor.
     pub(crate) to: NodeId,
     /// The successor is fixed, by the operator or by the leader's fitness check, so the leader chooses no other node.
     pub(crate) is_named: bool,
@@ -177,7 +177,8 @@ impl Watch {
         }
     }
 
-    /// Ends or starts the measurement of the disk's lag, after the persisted index or the commit index has advanced.
+    /// Tracks how long the leader's persisted index lags behind its commit index. A measurement starts when the commit index is ahead. It ends when
+    /// the persisted index reaches the commit index that was noted at the start.
     pub(crate) fn on_moved(&mut self, persisted: Index, commit: Index, bound: u64) {
         if let Some((through, ticks)) = self.behind
             && persisted >= through

@@ -1,5 +1,4 @@
-//! What a node remembers in memory besides its log and its role. Each type names the file with the
-//! behaviour that uses it.
+//! The in-memory state of a node, apart from its log and its role. This file defines the types. The comment on a type names the source file that uses the type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +66,8 @@ pub(crate) struct Repair {
     /// The index from which the next repair request lists missing entries. It moves past entries that no peer could supply, so that later entries are
     /// requested too.
     pub(crate) cursor: Index,
-    /// The nodes that have sent messages since the start. They are asked for repairs too, because the membership entry may be damaged.
+    /// The nodes that have sent messages to this node since its start. This node also sends repair requests to them. It cannot rely on its list of
+    /// members alone, because the log entry with that list may be damaged.
     pub(crate) heard: BTreeSet<NodeId>,
     /// The peer for which a disk read of entries is under way. If the peer is a candidate that gets a donation, the second value is the last entry of
     /// its log.
@@ -81,7 +81,7 @@ pub(crate) struct Repair {
 pub(crate) struct Fitness {
     /// The measured write latency of this node's disk.
     pub(crate) disk: DiskGauge,
-    /// The backoff after this node gave up the leadership as unfit. While it lasts, the node avoids the leadership.
+    /// The backoff in which this node avoids becoming the leader again. It starts when the node gives up the leadership because of a disk or network problem.
     pub(crate) rest: Backoff,
     /// The pause after a transfer to a node of higher priority, successful or not. While it lasts, the node starts no other such transfer.
     pub(crate) handover: Backoff,
@@ -101,11 +101,11 @@ pub(crate) struct DiskGauge {
 /// An exponential backoff: a pause that doubles in length if it is needed again soon after it ended.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Backoff {
-    /// The ticks until the pause ends.
+    /// The ticks until the backoff period ends.
     left_ticks: u64,
-    /// The length of the present or last pause in ticks.
+    /// The length of the most recent backoff period, in ticks.
     len_ticks: u64,
-    /// For how many ticks the pause has been over.
+    /// The ticks since the last backoff period ended.
     over_ticks: u64,
 }
 
@@ -137,7 +137,7 @@ impl DiskGauge {
 }
 
 impl Backoff {
-    /// Begins a pause. It is twice as long as the last one if that ended a short time ago.
+    /// Begins a backoff period. If the previous period ended recently, the new period is twice as long, up to a maximum.
     pub(crate) fn begin(&mut self, timeout: u64) {
         let [min, max] =
             [BACKOFF_TIMEOUTS_MIN, BACKOFF_TIMEOUTS_MAX].map(|count| timeout.saturating_mul(count));
@@ -148,12 +148,12 @@ impl Backoff {
         assert!(self.left_ticks > 0, "a pause that begins lasts for a while");
     }
 
-    /// Whether the pause is still running.
+    /// Whether a backoff period is in progress.
     pub(crate) fn lasts(&self) -> bool {
         self.left_ticks > 0
     }
 
-    /// Counts down the pause by `elapsed` ticks, or counts the time since its end.
+    /// Advances the backoff timer by `elapsed` ticks. After a backoff period has ended, the timer counts the ticks since that end.
     pub(crate) fn on_tick(&mut self, elapsed: u64) {
         if self.lasts() {
             self.left_ticks = self.left_ticks.saturating_sub(elapsed);
@@ -163,6 +163,6 @@ impl Backoff {
     }
 }
 
-/// The shortest and the longest pause, in election timeouts.
+/// The minimum and the maximum length of a backoff period, in election timeouts.
 const BACKOFF_TIMEOUTS_MIN: u64 = 8;
 const BACKOFF_TIMEOUTS_MAX: u64 = 64;

@@ -14,9 +14,12 @@ pub struct Stored {
     /// The newest snapshot, if there is one. The node starts from its state. There is no gap between snapshot and log: the last entry that
     /// the snapshot covers is not before `base` and not after `last`.
     pub snapshot: Option<SnapshotMeta>,
-    /// Set if the log is compacted, and no readable snapshot covers the compacted entries. The value is the last entry that the lost snapshot is
-    /// known to have covered. That entry is committed, and is not before `base`. A snapshot from a peer restores the state if it covers `base`.
-    /// Invariant: `snapshot` is then `None`, and `base` is not [`EntryId::ZERO`].
+    /// Set if the snapshot is lost: the log is compacted, but no readable snapshot covers the compacted entries.
+    ///
+    /// The value is a committed entry, at or after `base`. The lost snapshot covered the log at least up to this entry. A snapshot from a peer can
+    /// replace the lost snapshot if it covers `base`.
+    ///
+    /// Invariant: if this field is set, `snapshot` is `None` and `base` is not [`EntryId::ZERO`].
     pub snapshot_lost: Option<EntryId>,
     /// The entry before the first one in the log: [`EntryId::ZERO`] until the log is first compacted.
     pub base: EntryId,

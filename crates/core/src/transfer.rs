@@ -30,7 +30,7 @@ impl Raft {
         self.out.ended.push((ticket, end));
     }
 
-    /// Begins this transfer as soon as a successor can take over.
+    /// Registers a leadership transfer. The transfer begins as soon as a successor can take over.
     pub(crate) fn prepare_transfer(&mut self, transfer: Transfer) {
         let leader = self.role.lead_mut();
         assert!(leader.transfer.is_none(), "one transfer at a time");
@@ -50,7 +50,8 @@ impl Raft {
         let may_lead = |node| node == self.config.node || self.membership().voters.contains(&node);
         match to {
             Some(node) if may_lead(node) => Ok(node),
-            // A voter that is leaving would have to hand over again at once, and a learner may not stand for election.
+            // A learner or a voter that is being removed cannot be the successor. A learner may not campaign, and that voter would have to transfer
+            // the leadership again at once.
             Some(node) => Err(ClusterRefusal::NotVoter(node)),
             None => self.likely_successor().ok_or(ClusterRefusal::NobodyElse),
         }
@@ -136,7 +137,8 @@ impl Raft {
     /// successor has not taken over within one election timeout.
     pub(crate) fn on_transfer_tick(&mut self, elapsed: u64) {
         let timeout = self.config.election_timeout_ticks;
-        // A leader whose disk is full takes no proposals, so it does not wait for a successor to become ready.
+        // Normally the leader serves clients while it waits for a successor that can take over. A leader with a full disk cannot accept proposals, so
+        // it does not wait.
         let patience = if self.is_paused() { 0 } else { timeout.saturating_mul(SUCCESSOR_TIMEOUTS_MAX) };
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
@@ -160,8 +162,11 @@ impl Raft {
         }
     }
 
-    /// Handles `TimeoutNow`: this node campaigns at once, if the sender is its current leader. The message has no effect while a lease promise for a
-    /// heartbeat after `round` lasts. If this node may not vote now, it tells the leader, so that the leader can choose another successor.
+    /// Handles `TimeoutNow`: this node campaigns at once, if the sender is its current leader. If this node may not vote now, it tells the leader, so
+    /// that the leader can choose another successor.
+    ///
+    /// The message cancels this node's lease promises (not to vote or campaign) only up to heartbeat `round`. If a later promise is still valid, the
+    /// node does not campaign.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId, round: u64) {
         if matches!(self.role, RoleState::Leader(_)) || self.leader() != Some(from) {
             return;

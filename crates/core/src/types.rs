@@ -30,7 +30,7 @@ impl NodeId {
         if number == 0 || number > NODE_ID_MAX { None } else { Some(NodeId(number)) }
     }
 
-    /// The number of this id.
+    /// The node id as an integer.
     pub const fn get(self) -> u64 {
         self.0
     }

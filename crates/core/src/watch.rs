@@ -1,15 +1,17 @@
-//! A leader that a quorum answers may still serve badly. This file decides when such a leader gives up the leadership (thesis 3.10 for how,
-//! 6.2 for why heartbeats alone must not keep a leader in office):
+//! Decides when a leader gives up the leadership although a quorum still answers its heartbeats. Thesis 3.10 describes the leadership transfer.
+//! Thesis 6.2 explains why heartbeats alone must not keep a node in the leader role.
 //!
-//! - *The leader's disk is slower than the disks of a quorum.* The followers commit entries that the leader has yet to write, so clients wait
-//!   only for the leader's disk. If all disks are equally slow, the leader stays.
-//! - *The leader's disk does not answer*, and the followers are a quorum without the leader.
-//! - *Nothing is committed because entries do not arrive although heartbeats do*, for example on a path that loses large messages. Another
-//!   leader may have better paths. A single follower without progress is no reason while a quorum commits.
-//! - *Another voter has a higher priority*, is healthy and up to date.
+//! There are four reasons:
 //!
-//! A leader that gave up as unfit backs off, so that it does not take the leadership back at once ([`crate::fitness`]). A short burst must
-//! not depose a healthy leader, so each reason must last for several election timeouts.
+//! - *The leader's disk is slower than the disks of a quorum.* Entries are committed before the leader has written them, so clients wait only for the
+//!   leader's disk. If all disks are equally slow, the leader stays.
+//! - *The leader's disk hangs*, and the followers form a quorum without the leader.
+//! - *The network delivers heartbeats but loses entries, so nothing is committed.* For example, a link drops large messages. Another leader may have
+//!   better links. The leader stays as long as a quorum receives the entries.
+//! - *Another voter has a higher priority*, and that voter is healthy and up to date.
+//!
+//! The first three reasons are faults. A fault must last for several election timeouts, so that a short disturbance does not change the leader. After
+//! a fault, the old leader avoids elections for a while ([`crate::fitness`]).
 
 use crate::config::PRIORITY_MAX;
 use crate::message::Standing;
@@ -61,11 +63,11 @@ impl Raft {
         }
     }
 
-    /// Whether commits have stalled for a long time because the network loses this leader's appends. A follower is assumed to miss appends if it
-    /// answers heartbeats and can write, but has long acknowledged no new entry. True only if the next entry would have a quorum with those
-    /// followers.
+    /// Whether the network seems to lose this leader's appends. True if all of these conditions hold:
     ///
-    /// Always false while the leader still commits, because a follower that was offline also seems to miss appends for a moment.
+    /// - No entry has been committed for a long time. Without this condition, a follower that returns after an outage could cause a false alarm.
+    /// - Some followers are stalled: they answer heartbeats and their disks work, but they have not acknowledged a new entry for a long time.
+    /// - The next entry would reach a quorum if the stalled followers acknowledged it.
     fn loses_entries(&self) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let lost_ticks = timeout.saturating_mul(LOST_TIMEOUTS);

@@ -99,7 +99,7 @@ pub enum LogError {
         file: String,
         /// The cluster that the file names.
         found: ClusterId,
-        /// The expected cluster.
+        /// The cluster id that the caller expected to find in the file.
         wanted: ClusterId,
     },
     /// The cluster of this folder lost its quorum, and a new cluster was made from the remaining folders.
@@ -118,7 +118,7 @@ pub enum LogError {
     OtherNode {
         /// The node that the file names.
         found: NodeId,
-        /// The expected node.
+        /// The id of the node that tried to open the data folder.
         wanted: NodeId,
     },
     /// The incarnation of a peer differs from the recorded one: the peer runs on a different data folder.

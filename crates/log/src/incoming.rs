@@ -138,7 +138,7 @@ pub(crate) fn adopt<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogErr
     disk.sync_dir(SNAPSHOT_DIR).map_err(failed)
 }
 
-/// Gives a snapshot that this node wrote itself the file name of an incoming snapshot, so that the log can install it.
+/// Renames a locally written snapshot file to `INCOMING_FILE`. The log can then install the snapshot as if it came from a peer.
 pub(crate) fn take_for_arrived<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
     let renamed = disk.rename(&file_name(meta.last, Origin::Taken), INCOMING_FILE);
     renamed.map_err(|error| LogError::io("cannot rename", INCOMING_FILE, error))

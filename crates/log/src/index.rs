@@ -203,5 +203,6 @@ impl LogIndex {
     }
 }
 
-/// After this many bytes the index records a new file position. So a read skips at most this many bytes to find an entry.
+/// `LogIndex` stores the file position of one entry for about every this many bytes of log. To find any other entry, a read scans at most this many
+/// bytes from a stored position.
 const EXTENT_BYTES: u64 = 16 << 10;

@@ -123,7 +123,7 @@ pub fn inspect<D: Disk + Clone>(
     Ok(look.totals)
 }
 
-/// The state of an inspection.
+/// The working state of `inspect` while it checks the files of a data folder for damage.
 struct Inspection<'a> {
     records: bool,
     on_finding: &'a mut dyn FnMut(&Finding),

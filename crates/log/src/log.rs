@@ -457,7 +457,8 @@ fn has_entries(content: &Content<'_>) -> bool {
 /// space for hard state.
 fn reserve_bytes(segment_len: u64) -> u64 {
     let sector = SECTOR as u64;
-    // Writing a vote takes two sectors (1 KiB). An eighth of a segment is enough for that if the segment has at least 8 KiB.
+    // Up to an eighth of the segment is reserved for hard state (term and vote). One vote takes two sectors (1 KiB), so the reserve is sufficient in
+    // segments of 8 KiB or more.
     sector + (segment_len / 8).min(HARD_STATE_RESERVE_BYTES) / sector * sector
 }
 

@@ -58,7 +58,7 @@ impl Meeting {
             if last.index < base.index {
                 let what = format!("the snapshot ends with {last}, but the log begins after {base}");
                 if !damage_kept {
-                    return Err(LogError::corrupt(&file_name(last, origin), 0, what)); // R6
+                    return Err(LogError::corrupt(&file_name(last, origin), 0, what)); // Rule R6 in docs/log-format.md.
                 }
                 meeting.notes.push(Note { file: file_name(last, origin), offset: 0, what });
                 meeting.aside.push((last, origin));
@@ -66,7 +66,7 @@ impl Meeting {
             }
             meeting.unfinished = !holds(index, last);
             if meeting.unfinished && (last.index == base.index || !meeting.aside.is_empty()) {
-                let what = format!("the log does not hold {last}, with which this snapshot ends"); // D18
+                let what = format!("the log does not hold {last}, with which this snapshot ends"); // Case D18 in docs/log-format.md.
                 return Err(LogError::corrupt(&file_name(last, origin), 0, what));
             }
             meeting.snapshot = Some(meta);
@@ -77,7 +77,7 @@ impl Meeting {
                 "the log begins after {base}, and the snapshot that holds what was before is missing or damaged"
             );
             if !damage_kept {
-                return Err(LogError::corrupt(SNAPSHOT_DIR, 0, what)); // R6
+                return Err(LogError::corrupt(SNAPSHOT_DIR, 0, what)); // Rule R6 in docs/log-format.md.
             }
             meeting.notes.push(Note { file: SNAPSHOT_DIR.to_owned(), offset: 0, what });
             meeting.lost = Some(covered);

@@ -20,7 +20,8 @@ pub struct Overlay<D: Disk> {
 
 /// The changes that an `Overlay` keeps in memory.
 struct Layer<F> {
-    /// The files that were opened, created, renamed or removed through the overlay, by name; `None` for a removed name.
+    /// The files that were opened, created, renamed or removed on this copy-on-write disk, by name. `None` means that the file was removed or renamed
+    /// to another name.
     files: BTreeMap<String, Option<Rc<Sheet<F>>>>,
     /// The folders that were created.
     folders: BTreeSet<String>,
@@ -28,10 +29,10 @@ struct Layer<F> {
 
 /// One file of an `Overlay`: the file on the lower disk, and the pages that were written over it.
 struct Sheet<F> {
-    /// The file on the lower disk; `None` if the file was created here.
+    /// The original file on the underlying disk. `None` for a new file, which exists only in memory.
     below: Option<F>,
-    /// How many bytes of the lower file are still visible. Truncation lowers this number, so that the removed bytes
-    /// read as zeros if the file is extended again.
+    /// How many bytes of the original file on the underlying disk are still visible. Truncation lowers this number. If the file grows again, the
+    /// truncated bytes then read as zeros.
     below_len: Cell<u64>,
     len: Cell<u64>,
     /// The written pages by number.

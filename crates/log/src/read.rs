@@ -60,8 +60,8 @@ impl ReadPlan {
                 offset = (offset + 1).next_multiple_of(SECTOR as u64);
                 continue;
             };
-            // A repaired entry is read through its own `Extent`, which begins at its new record. So a repair record in
-            // the middle of an `Extent` is skipped.
+            // A repair record holds a new copy of a damaged entry, and is read only as the first record of its own `Extent`. A repair record at a
+            // later offset does not belong to the current `Extent`, so skip it.
             let skips = found.head.kind.is_repair() && offset != extent.place.offset;
             let entry = entry_of(&found.head, segment.chunk.slice(found.body.clone()));
             let entry = entry.map_err(|what| segment.corrupt(offset, what))?;

@@ -22,7 +22,8 @@ use crate::segment::{
 };
 use crate::tail::{self, Proven, Suspect};
 
-/// The inputs of recovery: the facts that the log must match, and how many bytes of its newest entries to return.
+/// The parameters of log recovery. Recovery checks the log against some of them, such as the cluster id. Others are options, such as how many bytes
+/// of the newest entries to return.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Expected {
     pub(crate) cluster: ClusterId,
@@ -37,7 +38,7 @@ pub(crate) struct Expected {
     pub(crate) damage_kept: bool,
 }
 
-/// The result of [`examine`].
+/// The result of reading all log segments with [`examine`]: the recovered state, the end of the log, and the parts to repair after a crash.
 pub(crate) struct Examined {
     pub(crate) replay: Replay,
     /// The header of the last segment.
@@ -107,7 +108,7 @@ pub(crate) fn examine<D: Disk>(disk: &D, expected: Expected, segments: &[u64]) -
         let content = SegmentBytes { file: &file, segment: *segment, group: expected.group, seed, bytes };
         if !before_sealed && !is_zero(&bytes[SECTOR..]) {
             let before = before.expect("only a segment that was read can lack its seal");
-            let what = "the segment has no seal, but the one after it is in use"; // D10
+            let what = "the segment has no seal, but the one after it is in use"; // Case D10 in docs/log-format.md.
             return Err(LogError::corrupt(&segment_name(before.segment), before.offset, what));
         }
         let end = replay.read_segment(&content, is_last)?;
@@ -258,7 +259,7 @@ impl Replay {
                 }
                 Scanned::Seal(next) => {
                     if is_last || next != segment.segment + 1 {
-                        let what = format!("the log goes on in {}, which is missing", segment_name(next)); // D7
+                        let what = format!("the log goes on in {}, which is missing", segment_name(next)); // Case D7 in docs/log-format.md.
                         return Err(segment.damage(at, what));
                     }
                     if !is_zero(&segment.bytes[at + SECTOR..]) {
@@ -297,8 +298,14 @@ impl Replay {
         }
     }
 
-    /// Finds stray data after the end of a cleanly closed log: returns the non-empty sectors from `at` on, which recovery may
-    /// overwrite with zeros. `None` if damage is not accepted, if the log was not closed at `at`, or if a batch follows.
+    /// Finds stray data after the end of a cleanly closed log. Returns the non-empty sectors from offset `at` on. Recovery may overwrite these
+    /// sectors with zeros.
+    ///
+    /// Returns `None` in each of these cases:
+    ///
+    /// - The option `damage_kept` is off, so the log must have no damage.
+    /// - The log was not closed cleanly at `at`.
+    /// - One of the sectors begins a batch.
     fn behind_the_end(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
         let here = Position { segment: segment.segment, offset: at as u64 };
         if !self.expected.damage_kept || self.expected.closed.is_none_or(|closed| closed.end != here) {
@@ -328,7 +335,7 @@ impl Replay {
             return Err(segment.damage(*at, what.clone()));
         }
         if batch.head.number != self.next_batch {
-            let what = format!("batch {} where batch {} must stand", batch.head.number, self.next_batch); // D5
+            let what = format!("batch {} where batch {} must stand", batch.head.number, self.next_batch); // Case D5 in docs/log-format.md.
             return Err(segment.damage(at, what));
         }
         let here = Position { segment: segment.segment, offset: at as u64 };
@@ -402,7 +409,7 @@ impl Replay {
     /// Truncates the recovered log before the entry `id` is appended: removes all entries from `id.index` on.
     fn cut_for(&mut self, segment: &SegmentBytes<'_>, at: usize, id: EntryId) -> Result<(), LogError> {
         if let Some(why) = self.index.refuses(id) {
-            return Err(segment.damage(at, why)); // D8
+            return Err(segment.damage(at, why)); // Case D8 in docs/log-format.md.
         }
         self.marks.back_mut().expect("a record stands in a segment").note(id.index);
         self.window.truncate(self.index.last().index.0 + 1 - id.index.0);

@@ -77,11 +77,11 @@ pub(crate) enum Case {
     NoStart,
     /// T2: the sector where the footer of the batch belongs is all zeros.
     NoFooter,
-    /// T3: between start and footer more sectors are empty than the footer says.
+    /// The batch has more all-zero sectors between its start record and its footer than the footer declares. This is case T3 in `docs/log-format.md`.
     RecordsLost,
-    /// D1: the first sector is not empty and holds no valid start record.
+    /// The first sector of the batch contains data, but no valid start record. This is case D1 in `docs/log-format.md`.
     StartBroken,
-    /// D2: the sector of the footer is not empty and holds no footer of this batch.
+    /// The sector where the footer belongs contains data, but that data is not the footer of this batch. This is case D2 in `docs/log-format.md`.
     FooterBroken,
     /// D3: the footer is intact and no sector is missing, but the records do not match the footer.
     RecordsBroken,
@@ -231,8 +231,8 @@ impl SegmentBytes<'_> {
         Ok(records)
     }
 
-    /// The records of a batch without its start record, and the runs of its entries. An error if a record is missing
-    /// or damaged.
+    /// Parses the records of a batch. Returns all records except the start record, and the ids of the entries as ranges of one term each. Fails if a
+    /// record is missing or damaged.
     pub(crate) fn walk(
         &self,
         at: usize,

@@ -83,5 +83,5 @@ fn checksum_of(head: &[u8], body: &[u8]) -> u32 {
 }
 
 const HEAD_LEN: usize = 20;
-/// The longest small file in bytes.
+/// The size limit in bytes, including the header, for a file that this module reads or writes.
 const SMALL_FILE_BYTES_MAX: usize = 1 << 20;

@@ -200,7 +200,8 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         Err(LogError::corrupt(&self.name, 0, "the pieces of the snapshot do not match its header"))
     }
 
-    /// The state as a stream. Each piece is checked before any of its bytes is returned.
+    /// Returns a reader for the state machine's data in this snapshot. The reader verifies the checksum of each piece of the file before it returns
+    /// bytes from that piece.
     pub fn into_reader(self) -> SnapshotReader<D> {
         SnapshotReader { file: self, next: 1, rest: Bytes::new(), check: 0 }
     }

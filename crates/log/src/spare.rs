@@ -52,7 +52,7 @@ fn write_zeros<D: Disk>(disk: &D, file: &D::File, len: u64) -> io::Result<()> {
 /// The state of the pre-zeroed file for the next segment.
 #[derive(Debug)]
 pub(crate) enum NextFile<F> {
-    /// The log has not asked for the file yet.
+    /// The log has not yet requested a pre-zeroed file for its next segment.
     Missing,
     /// Another thread is preparing the file.
     Asked,
@@ -74,7 +74,7 @@ impl<F> NextFile<F> {
     }
 }
 
-/// The name of the spare file.
+/// The name of the file that is filled with zeros in advance and then becomes the next log segment.
 pub(crate) const SPARE_FILE: &str = "wal/spare.tmp";
 /// How many zeros are written and synced at once, in bytes.
 const PORTION_BYTES: usize = 256 << 10;

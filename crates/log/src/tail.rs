@@ -42,10 +42,11 @@ impl Proven {
         Ok(if through > closed.through { Proven { through, by: DURABLE_FILE } } else { closed })
     }
 
-    /// Records in the file DURABLE that the log was durable up to `through`, the end of the last damaged batch. Called
-    /// before a start changes the log, because the other proofs may disappear: the start may remove a later, torn
-    /// batch, and the first write removes CLOSED. Without a proof the next start would treat the damaged batch as a
-    /// torn tail, and remove its entries.
+    /// Records in the file DURABLE that the log was durable up to `through`, the end of the last damaged batch. Without this record, a later recovery
+    /// could mistake that batch for an incomplete write and remove its entries.
+    ///
+    /// Call this before recovery changes the log, because changes can destroy the other evidence that the batch was durable. Recovery may remove a
+    /// later, incomplete batch, and the first write removes the file CLOSED.
     pub(crate) fn keep<D: Disk>(self, disk: &D, through: Position) -> Result<(), LogError> {
         if (self.by == DURABLE_FILE && self.through >= through) || planted::is(Bug::DamageProofForgotten) {
             return Ok(());

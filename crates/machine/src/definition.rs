@@ -137,7 +137,7 @@ impl Definition {
         })
     }
 
-    /// Builds the definition from a draft without faults.
+    /// Builds the definition from `draft`, its parsed source. The draft must have passed validation.
     pub(crate) fn build(draft: &Draft) -> Definition {
         let canonical_json = canonical(&draft.to_value());
         let handled = draft.states.iter().flat_map(|state| &state.on).chain(&draft.on);
@@ -321,7 +321,7 @@ impl Definition {
         self.get(state).is_final
     }
 
-    /// All events in byte order, including ignored ones.
+    /// The names of all events, including ignored events. The names are sorted by their bytes.
     pub fn events(&self) -> impl Iterator<Item = &str> {
         self.events.iter().map(AsRef::as_ref)
     }

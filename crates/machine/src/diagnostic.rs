@@ -10,9 +10,9 @@ use crate::suggest::did_you_mean;
 /// A range of bytes of the source.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Span {
-    /// The first byte.
+    /// The byte offset in the source text at which the span starts.
     pub start: usize,
-    /// The byte after the last one.
+    /// The byte offset in the source text at which the span ends (exclusive).
     pub end: usize,
 }
 
@@ -28,7 +28,7 @@ pub enum Severity {
 /// A fault (an error) or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Diagnostic {
-    /// Fault or warning.
+    /// Whether this diagnostic is an error, which makes the definition invalid, or only a warning.
     pub severity: Severity,
     /// The description of the fault or the warning.
     pub message: String,

@@ -67,7 +67,7 @@ pub(crate) struct DraftTransition {
     pub(crate) meta: Option<Value>,
 }
 
-/// The largest number of instances in a state.
+/// A limit on the number of instances that may be in one state at the same time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Limit {
     pub(crate) max: u64,

@@ -138,7 +138,8 @@ fn fire_event(
     }
 }
 
-/// Fires the first event, in byte order, that now leads to the state `name`. If all candidate events fail, returns the first failure.
+/// Moves the instance to the state `name`. Tries the events that have a transition to that state, sorted by event name, and fires the first event
+/// that reaches the state. If all of these events fail, returns the first failure.
 fn fire_to(
     definition: &Definition,
     subject: &Subject<'_>,

@@ -35,7 +35,7 @@ pub struct Hook {
     pub error: Option<String>,
 }
 
-/// A change of a hook.
+/// A command that adds, changes or removes a webhook, or records its delivery progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HookChange {
     /// An operator adds a hook or changes it.
@@ -106,7 +106,8 @@ impl Hooks {
                     return TableOutcome::Unknown;
                 }
                 let hook = Arc::make_mut(&mut self.0).get_mut(&name).expect("it was found before");
-                // An old and a new leader may both report progress. The position never moves backwards.
+                // An old and a new leader may both report how far they have delivered events to this webhook. Keep the higher position, so that
+                // delivery never moves backwards.
                 hook.place = hook.place.max(place.min(end));
                 if hook.generation == generation {
                     hook.error = error;
@@ -194,7 +195,7 @@ impl HookChange {
         }
     }
 
-    /// Reads a change and the name of its hook.
+    /// Decodes a command that changes a webhook. Returns the name of the webhook and the change.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<(String, HookChange), DecodeError> {
         let name = fields.string(1)?;
         let change = match (fields.optional_string(2)?, fields.optional_number(10)?) {

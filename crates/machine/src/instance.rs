@@ -22,7 +22,7 @@ pub(crate) struct Instance {
     /// The version of the definition.
     pub(crate) version: u64,
     pub(crate) state: StateId,
-    /// 1 at the creation, one more for each transition.
+    /// The revision of the instance. It is 1 for a new instance, and each transition adds 1.
     pub(crate) revision: u64,
     pub(crate) created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since 1970.

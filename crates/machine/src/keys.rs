@@ -7,9 +7,9 @@ use crate::wording::{join, shown};
 
 /// The keys of one part of a definition.
 pub(crate) struct Keys {
-    /// The name of the definition's part in error messages, as in "a state".
+    /// How error messages name the TOML or JSON object that holds these keys, for example "a state".
     what: &'static str,
-    /// The keys that this version of Quorate supports.
+    /// The TOML or JSON keys that this version of Quorate accepts in this part of a machine definition.
     known: &'static [&'static str],
     /// Keys that are recognised but refused: they belong to the XState library or to future Quorate releases.
     unsupported: &'static [&'static str],
@@ -61,7 +61,7 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
     ],
 };
 
-/// The keys of a state.
+/// The TOML or JSON keys that describe a state in a machine definition.
 pub(crate) const STATE_KEYS: Keys = Keys {
     what: "a state",
     known: &["description", "tags", "meta", "type", "on", "timeout", "onTimeout", "retain", "limit"],
@@ -105,7 +105,7 @@ pub(crate) const FIELD_KEYS: Keys = Keys {
     unsupported: &["enum", "format", "minLength", "pattern", "properties"],
 };
 
-/// The keys of a transition.
+/// The TOML or JSON keys that describe a transition in a machine definition.
 pub(crate) const TRANSITION_KEYS: Keys = Keys {
     what: "a transition",
     known: &["target", "description", "meta", "guard", "assign", "roles", "reenter"],

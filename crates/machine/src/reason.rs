@@ -67,7 +67,7 @@ pub enum Reason {
     UnknownState {
         /// The requested target state.
         to: String,
-        /// The most similar state.
+        /// An existing state whose name is similar to the requested name, for a "did you mean" hint.
         close: Option<String>,
     },
     /// The current state is final.
@@ -129,7 +129,7 @@ pub enum Reason {
     },
     /// The state has as many instances as its limit allows.
     Crowded {
-        /// The state that is full.
+        /// The state that already has its maximum number of instances.
         state: String,
         /// The maximum number of instances in the state.
         max: u64,
@@ -166,7 +166,7 @@ pub enum ValueOf {
     Payload,
     /// The context after a transition.
     Assignment,
-    /// The context after a migration.
+    /// The context (the data fields) of an instance after its migration to another version of the definition.
     Migration,
 }
 

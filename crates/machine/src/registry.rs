@@ -111,7 +111,8 @@ impl Registry {
         Reply::Defined(Defined { outcome, machine, version, hash, index, term })
     }
 
-    /// Decides whether a valid definition is added.
+    /// Decides whether the registry adds a valid definition. The registry does not add it if the same or a newer version of the machine exists, or if
+    /// a size limit is reached.
     fn outcome_of(&self, definition: &Definition) -> DefineOutcome {
         if let Some(machine) = self.machines.get(definition.name()) {
             if let Some(standing) = machine.versions.get(&definition.version()) {
@@ -418,7 +419,7 @@ impl Registry {
     }
 }
 
-/// Checks the definition in a command and its hash.
+/// Checks that `hash` is the hash of `canonical_json`, then parses that text as a definition.
 fn examine(canonical_json: &str, hash: Hash) -> Result<Definition, DefineOutcome> {
     let actual = hash_of(canonical_json);
     if actual != hash {

@@ -115,7 +115,7 @@ pub struct Defined {
     pub machine: String,
     /// The version of the definition; 0 if it is invalid.
     pub version: u64,
-    /// The hash in the command.
+    /// The hash of the definition, as the caller gave it in the `Define` command.
     pub hash: Hash,
     /// The log index of the command.
     pub index: u64,
@@ -135,7 +135,7 @@ pub enum DefineOutcome {
         /// The hash of the existing definition.
         hash: Hash,
     },
-    /// There is a newer version already.
+    /// The definition was not added, because the registry already has a newer version of this machine.
     NotNewer {
         /// The newest version of the machine.
         latest: u64,

@@ -59,7 +59,6 @@ impl<V: Clone> SharedMap<V> {
         before
     }
 
-    /// Removes an entry.
     pub(crate) fn remove(&mut self, id: &str) -> Option<(Arc<str>, V)> {
         let (lowest, chunk) = self.chunks.range_mut::<str, _>(up_to(id)).next_back()?;
         let removed = Arc::make_mut(chunk).remove_entry(id)?;

@@ -33,7 +33,7 @@ pub struct SignedProposal {
 /// The content of a signed text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Statement {
-    /// The principal that signed.
+    /// The name of the principal that signed the proposal.
     pub by: String,
     /// The id of the cluster for which the proposal was signed.
     pub cluster: String,

@@ -134,8 +134,11 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
 
 /// Reads the numbers of definitions and instances from the end record of a snapshot. `None` if `last_bytes` does not end with such a record.
 pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
-    // The length of the end record is unknown, so try each length until the four bytes before the record encode that length.
-    // A false match inside the record is impossible: a small length prefix has three zero bytes in a row, and the record never has.
+    // Each record follows a four-byte prefix that holds its length. The length of the end record is unknown. So try each length, and check whether
+    // the prefix at that distance from the end holds this length.
+    //
+    // Bytes inside the end record cannot be mistaken for a prefix. The prefix of a short record has three zero bytes in a row, and the end record
+    // never contains three zero bytes in a row.
     (0..=last_bytes.len().checked_sub(4)?).find_map(|length| {
         let (prefix, record) = last_bytes[last_bytes.len().checked_sub(length + 4)?..].split_at(4);
         if prefix != u32::try_from(length).ok()?.to_le_bytes() {
@@ -147,7 +150,7 @@ pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
     })
 }
 
-/// A partly read registry.
+/// A registry of definitions and instances while it is being restored from a snapshot, record by record.
 struct Restoring {
     registry: Registry,
     definitions: u64,

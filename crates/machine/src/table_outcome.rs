@@ -11,7 +11,7 @@ pub enum TableOutcome {
     Unknown,
     /// The maximum number of principals or hooks is reached.
     LimitReached {
-        /// The maximum number of entries in the table.
+        /// The limit that was reached: the maximum number of principals or of webhooks.
         len_max: usize,
     },
     /// The command is invalid, or the feature level of the cluster is too low for it. The caller should check both before proposing.

@@ -27,7 +27,8 @@ pub const DESCRIPTION_BYTES_MAX: usize = 4_096;
 /// The maximum number of tags of a machine or a state.
 pub const TAGS_MAX: usize = 64;
 
-/// Reads a definition from its tree. The draft is valid only if the report has no faults afterwards.
+/// Validates the parsed TOML or JSON document `root`, and converts it to a `Draft` of a machine definition. Adds all errors to `report`. The caller
+/// may use the result only if `report` then has no errors.
 pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let Value::Object(members) = &root.value else {
         wrong_kind(root, "", object_word(report.format), report);

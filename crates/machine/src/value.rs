@@ -14,7 +14,7 @@ pub(crate) struct Item {
     pub(crate) span: Span,
 }
 
-/// A value of a definition.
+/// A TOML or JSON value in the source text of a machine definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Value {
     Null,

@@ -1,4 +1,4 @@
-//! The form of keys, paths and texts in faults and warnings.
+//! Formats TOML or JSON keys, key paths and user input for the errors and warnings about a machine definition.
 
 use crate::diagnostic::Report;
 use crate::format::Format;

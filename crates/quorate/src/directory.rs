@@ -12,7 +12,7 @@ use quorate_core::types::NodeId;
 pub(crate) struct Directory {
     /// The id of this node.
     node: Option<NodeId>,
-    /// The addresses in the settings.
+    /// The addresses of peers, as given in this node's settings.
     settings: BTreeMap<NodeId, String>,
     /// Addresses that peers sent for new members that this node does not know yet: their ids are higher than all node ids in its log.
     introduced: BTreeMap<NodeId, String>,

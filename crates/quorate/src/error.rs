@@ -33,7 +33,7 @@ pub enum StartError {
     /// The operating system did not provide a resource, such as a thread or random bytes.
     #[error("the system refused {what}: {source}")]
     System {
-        /// The resource that was refused.
+        /// The resource that the node could not get from the operating system.
         what: &'static str,
         /// The error of the operating system.
         source: io::Error,

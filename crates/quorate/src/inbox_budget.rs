@@ -16,7 +16,8 @@ pub(crate) struct InboxBudget {
 }
 
 impl InboxBudget {
-    /// An unused budget.
+    /// Creates a size budget for callers' commands, with no bytes reserved. `bytes_max` limits the commands in the inbox. `pending_bytes_max` limits
+    /// all commands that wait for an answer, including the commands in the inbox.
     pub(crate) fn new(bytes_max: usize, pending_bytes_max: usize) -> InboxBudget {
         let (bytes, pending_bytes) = (AtomicUsize::new(0), AtomicUsize::new(0));
         InboxBudget { bytes, bytes_max, pending_bytes, pending_bytes_max }
@@ -36,7 +37,8 @@ impl InboxBudget {
         fits
     }
 
-    /// Releases the bytes of commands that the loop has taken out of the inbox, or that never entered the inbox.
+    /// Returns `bytes` to the inbox's budget. Call it for commands that the main loop has taken out of the inbox, or that reserved bytes but never
+    /// entered the inbox.
     pub(crate) fn give_back(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "only what was taken from the inbox's budget is given back");

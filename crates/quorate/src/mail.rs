@@ -1,4 +1,4 @@
-//! The inbox of the loop: everything that the loop receives, with the channels for the answers.
+//! The messages that a node's main loop receives in its inbox, and the channels for the answers.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

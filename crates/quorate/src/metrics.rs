@@ -17,7 +17,6 @@ pub struct SharedHistogram {
 }
 
 impl SharedHistogram {
-    /// Adds a duration.
     pub(crate) fn observe(&self, duration: Duration) {
         let mut one = Histogram::default();
         one.observe(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
@@ -29,7 +28,7 @@ impl SharedHistogram {
         self.sum_us.fetch_add(one.sum_us, Ordering::Relaxed);
     }
 
-    /// The current counts.
+    /// Returns a copy of the histogram, with all durations that were recorded so far.
     pub fn read(&self) -> Histogram {
         Histogram {
             buckets: std::array::from_fn(|n| self.buckets[n].load(Ordering::Relaxed)),
@@ -62,7 +61,8 @@ impl Recent {
         Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(5), count_min: 0 }
     }
 
-    /// Moves the window forward, if the time `every` has passed and at least `count_min` durations were added since the last move.
+    /// Moves the sliding window of recent durations forward if two conditions hold. The last move was at least `self.every` ago, and at least
+    /// `self.count_min` durations were recorded since that move.
     pub(crate) fn mark(&mut self, now: Instant, total: impl FnOnce() -> Histogram) {
         if now.duration_since(self.marked_at) < self.every {
             return;
@@ -75,7 +75,7 @@ impl Recent {
         }
     }
 
-    /// The part of the histogram `total` that was recorded within the window.
+    /// Returns a histogram of the recent durations only: the cumulative histogram `total`, minus its counts at the start of the sliding time window.
     pub(crate) fn recent(&self, total: &Histogram) -> Histogram {
         let before = &self.marks[0];
         Histogram {

@@ -234,7 +234,7 @@ pub struct Proposed<R> {
 pub struct Stale<T> {
     /// The result of the read.
     pub value: T,
-    /// The last entry in the state; entry 0:0 if there is none.
+    /// The last log entry that this node had applied at the time of the read; `0:0` if it had applied no entry.
     pub applied: EntryId,
     /// The timestamp of the last applied entry, in milliseconds since 1970, from the clock of its leader. An idle cluster appends no entries, so an
     /// old timestamp does not prove old data.

@@ -46,7 +46,7 @@ pub(crate) struct Jobs {
     pub(crate) pieces: mpsc::Sender<PieceJob>,
 }
 
-/// The state of the loop and the handles that it needs.
+/// The state of a node's main loop, and its handles to the other parts of the node.
 pub(crate) struct Loop {
     pub(crate) replica: Replica,
     pub(crate) config: Config,
@@ -235,8 +235,8 @@ impl Loop {
             Unsent::Down => {}
             Unsent::Dropped => self.replica.step(Input::Dropped { peer: to }),
         }
-        // Tell the replica that an operator's request (`ClusterRequest`) was not sent. Unlike other requests, it is not
-        // retried after a timeout, but only when the leader certainly did not receive it.
+        // Tell the replica that an operator's request (`ClusterRequest`) was not sent, so that the replica can retry it. The replica retries such a
+        // request only if the request certainly had no effect. A timeout does not prove that.
         if let PeerMessage::ClusterRequest { ticket, .. } = message {
             self.replica.step(Input::ClusterUnsent { ticket: *ticket });
         }
@@ -289,7 +289,7 @@ impl Loop {
             }
             Effect::AnswerCluster { ticket, result } => {
                 let operator = self.operators.take(ticket).expect("an operator is answered exactly once");
-                // The operator may have stopped waiting.
+                // Sending fails if the operator no longer waits for the answer. That is harmless.
                 let _ = operator.send(result);
             }
             Effect::StartAbove { known } => {
@@ -436,7 +436,7 @@ impl Loop {
         }
     }
 
-    /// Connects to these members.
+    /// Updates the set of peers that this node connects to, based on `membership`.
     pub(crate) fn link(&self, membership: &Membership) {
         // If this node was removed from the cluster, it stops connecting, because the members would refuse it.
         let others = if self.left { BTreeMap::new() } else { self.directory.others(membership) };

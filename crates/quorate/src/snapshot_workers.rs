@@ -107,7 +107,7 @@ pub(crate) struct PieceWorker {
 }
 
 impl PieceWorker {
-    /// Runs until the loop has ended.
+    /// Reads and stores snapshot pieces until the node's main loop has ended and closed the job queue.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(job) = self.jobs.blocking_recv() {
             let input = match job {

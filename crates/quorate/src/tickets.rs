@@ -50,7 +50,6 @@ impl<T> Tickets<T> {
         }
     }
 
-    /// The number of values.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.len

@@ -38,7 +38,7 @@ pub(crate) struct NodeParts<S: StateMachine> {
     pub(crate) tasks: TaskTracker,
     /// Stops the tasks of the links, the listener and all connections.
     pub(crate) links_stop: CancellationToken,
-    /// Stops the loop.
+    /// Stops the main loop of the node.
     pub(crate) stop: CancellationToken,
     /// Publishes why the node stopped, once all parts have ended.
     pub(crate) ended: watch::Sender<Option<NodeError>>,

@@ -96,7 +96,7 @@ pub(crate) struct LogWorker {
     pub(crate) reader: mpsc::Sender<ReadJob>,
     /// Asks the spare thread to prepare the file of the next log segment, with the given length.
     pub(crate) spare_jobs: mpsc::Sender<u64>,
-    /// The segment files that the spare thread has prepared; `None` if the disk had no space.
+    /// Receives empty files for the next log segments from the thread that prepares them (`SpareWorker`). `None` means that the disk had no space for the file.
     pub(crate) spares: mpsc::Receiver<Option<Spare<File>>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) inbox: mpsc::Sender<Mail>,
@@ -143,7 +143,7 @@ impl LogWorker {
             self.write(std::mem::take(&mut gathered))?;
             self.prepare_next_segment()?;
         }
-        // The spare thread must end before the lock of the data folder is released.
+        // Stop the thread that prepares segment files (`SpareWorker`), and wait for it. It must end before the lock of the data folder is released.
         drop(self.spare_jobs);
         while self.spares.blocking_recv().is_some() {}
         // If closing the log fails, the only consequence is that the next start cannot prove where the log ended.
@@ -316,7 +316,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 ApplierJob::TakeSnapshot { term } => {
                     let begin = Instant::now();
                     let (meta, write) = self.applier.snapshot(term);
-                    // Measure how long copying the state for the snapshot kept the applier from applying commands.
+                    // The applier cannot apply commands while it copies the state for a snapshot. Measure this pause.
                     let stood = begin.elapsed();
                     self.metrics.snapshot_pause.observe(stood);
                     let stood_us = u64::try_from(stood.as_micros()).unwrap_or(u64::MAX);

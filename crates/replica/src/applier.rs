@@ -393,7 +393,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// The report for the replica after [`restore`](Self::restore).
+    /// Returns the input that tells the replica which index is applied after [`restore`](Self::restore) has loaded a snapshot.
     pub fn restored(&self) -> Input {
         let through = self.applied.index;
         let (forwarded, unknown_sessions, marks) = (Vec::new(), Vec::new(), Vec::new());

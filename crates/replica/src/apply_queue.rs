@@ -45,7 +45,8 @@ impl ApplyQueue {
         self.installing = Some(last);
     }
 
-    /// The last index of the snapshot that the applier must restore now, if its installation is durable. The applier treats it like a batch.
+    /// If a received snapshot has become durable, returns its last index. The applier must then restore that snapshot. This queue counts the restore
+    /// as one batch in flight.
     pub(crate) fn take_restore(&mut self, now_us: u64) -> Option<Index> {
         let last = self.installing.filter(|last| self.through >= *last)?;
         self.installing = None;

@@ -13,7 +13,7 @@ pub(crate) enum Asker {
     Local(Ticket),
     /// A peer that has forwarded its request here, because it believes that this node leads.
     Peer(NodeId, Ticket),
-    /// This node itself, when it opens its own session.
+    /// This node itself is the sender: it proposes the command that opens its own session.
     Node,
 }
 
@@ -109,7 +109,8 @@ impl<T> Callers<T> {
         self.due.pop_first().map(|(_, number)| number)
     }
 
-    /// The numbers of the callers that have timed out. The search scans all callers, so with very many callers it runs only every few ticks.
+    /// Returns the request number of each caller that has timed out. This function must scan all callers. With very many callers, it scans only every
+    /// few ticks and returns an empty list in between.
     pub(crate) fn expired(&mut self, tick: u64) -> Vec<u64> {
         if tick < self.expiry {
             return Vec::new();

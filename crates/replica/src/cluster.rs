@@ -18,7 +18,7 @@ pub enum ClusterRequest {
     Change(Change),
     /// Add a new node. It is refused if its binary does not understand the feature level of the cluster, because it would stop at once.
     Join {
-        /// How the node is added.
+        /// The membership change that adds the node, as a voter or as a learner.
         change: Change,
         /// The highest feature level that the node understands.
         level_max: Level,

@@ -34,7 +34,8 @@ pub struct ReplicaConfig {
     pub reply_bytes_max: usize,
     /// The most unanswered proposals of peers at this leader. More are refused as `Overloaded`.
     pub forwarded_len_max: usize,
-    /// The most waiting reads of local callers, and the most waiting read requests of peers. More are refused as `Overloaded`.
+    /// The maximum number of unanswered reads. Reads of local callers and read requests of peers are counted separately. Further reads are refused as
+    /// `Overloaded`.
     pub reads_len_max: usize,
     /// The largest batch for the applier, in bytes. A batch holds at least one entry.
     pub apply_batch_bytes_max: usize,
@@ -49,7 +50,7 @@ pub struct ReplicaConfig {
     pub snapshot_log_bytes_min: u64,
     /// A snapshot is due after this many new entries, provided that their total size is at least a quarter of the last snapshot's size.
     pub snapshot_entries_min: u64,
-    /// The most pieces of a fetched snapshot that were requested and are not stored yet. It limits the memory for them.
+    /// When this node fetches a snapshot: the maximum number of pieces that it has requested but not yet stored. This limits the memory of the transfer.
     pub snapshot_window_len: u64,
     /// Missing pieces of a snapshot are requested again after this many ticks, and another source is tried after four times as many. This is also
     /// the pause after a snapshot that could not be written.

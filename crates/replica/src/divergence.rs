@@ -14,7 +14,7 @@ use quorate_core::types::{Index, NodeId};
 /// The state hash of a node at an index.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct StateMark {
-    /// The last entry applied: a multiple of [`STATE_MARK_EVERY`].
+    /// The log index at which the state hash was taken. Nodes compare their hashes only at multiples of [`STATE_MARK_EVERY`].
     pub index: Index,
     /// The hash of all outcomes up to this index.
     pub hash: u64,
@@ -23,30 +23,31 @@ pub struct StateMark {
 /// The nodes compare their state hashes each time after this many entries. The number must be the same on all nodes.
 pub const STATE_MARK_EVERY: u64 = 64;
 
-/// How far a peer's state mark may be from this node's newest mark, counted in marks (32,768 entries). More distant marks are ignored.
+/// A node ignores a peer's state hash if its log index is too far from the index of the node's own newest hash. This is the maximum distance, in
+/// units of `STATE_MARK_EVERY` entries.
 const AHEAD_LEN_MAX: u64 = 512;
-/// The maximum number of log indices for which state marks are kept. It allows for `AHEAD_LEN_MAX` marks on each side of this node's newest mark.
+/// The maximum number of log indices for which state hashes are kept: `AHEAD_LEN_MAX` before this node's newest hash, and as many after it.
 const STATE_MARKS_LEN_MAX: usize = 1_024;
 
 /// The state of this node differs from that of other nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Difference {
-    /// The index at which the difference was found. The cause is at this index or before it.
+    /// The log index at which the state hashes of the nodes differ. The states diverged at this index or earlier.
     pub index: Index,
     /// The nodes whose hash differs from that of this node, in order.
     pub from: Vec<NodeId>,
-    /// Whether a quorum agrees on another hash, so that this node must stop.
+    /// Whether a quorum agrees on a state hash that differs from this node's hash. If so, this node must stop.
     pub outvoted: bool,
 }
 
-/// The state marks of this node and of its peers.
+/// Collects the state hashes of this node and of its peers, and compares them to detect diverged state machines.
 #[derive(Debug, Default)]
 pub(crate) struct Divergence {
     /// The state hashes, by log index and node.
     marks: BTreeMap<Index, BTreeMap<NodeId, u64>>,
-    /// The index of this node's newest state mark.
+    /// The log index of this node's newest state hash.
     own_last: Index,
-    /// State marks of this node that were not sent to the peers yet.
+    /// This node's state hashes that were not sent to the peers yet.
     pub(crate) untold: Vec<StateMark>,
     /// The highest index at which differing state hashes were reported. Up to this index, a difference is reported again only if a quorum agrees on a
     /// hash other than this node's.
@@ -54,8 +55,9 @@ pub(crate) struct Divergence {
 }
 
 impl Divergence {
-    /// Stores new state marks of `from` (this node or a peer), and compares all marks at their indices with the marks of `node` (this node). After a
-    /// restart a peer sends its marks again, perhaps with different hashes.
+    /// Stores the state hashes `marks` that the node `from` computed. At the log index of each one, compares this node's hash with the hashes of the peers.
+    ///
+    /// `node` is the id of this node, and may equal `from`. A restarted peer may send a hash for the same index again; the new hash replaces the old one.
     pub(crate) fn on_marks(
         &mut self,
         membership: &Membership,
@@ -72,7 +74,8 @@ impl Divergence {
         } else if !membership.members().contains(&from) {
             return None;
         }
-        // Ignore state marks far from this node's newest mark. The table is bounded, so storing them could evict marks that are not compared yet.
+        // Ignore a state hash if its log index is far from the index of this node's newest hash. `self.marks` has a size limit, so such hashes could
+        // evict hashes that were not compared yet.
         let reach = AHEAD_LEN_MAX * STATE_MARK_EVERY;
         let near = self.own_last.0.saturating_sub(reach)..=self.own_last.0.saturating_add(reach);
         let mut found: Option<Difference> = None;
@@ -84,7 +87,8 @@ impl Divergence {
             let differing: Vec<NodeId> = others.clone().map(|(peer, _)| *peer).collect();
             let has_quorum = |hash| quorum::has_quorum(membership, |voter| hashes.get(&voter) == Some(hash));
             let outvoted = others.map(|(_, hash)| hash).any(has_quorum);
-            // Report the first difference in which a quorum outvotes this node; otherwise the first difference not reported before.
+            // Only one hash mismatch is returned. Prefer the first mismatch in which a quorum agrees on a hash other than this node's. Otherwise
+            // return the first mismatch that was not reported before.
             let is_news = outvoted || (!differing.is_empty() && index > self.told_through);
             if is_news && found.as_ref().is_none_or(|found| outvoted && !found.outvoted) {
                 found = Some(Difference { index, from: differing, outvoted });

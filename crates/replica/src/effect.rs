@@ -62,7 +62,8 @@ pub enum Effect {
         /// The snapshots that must not be deleted, because peers are fetching them. The newest snapshot is always kept.
         keep: Vec<EntryId>,
     },
-    /// Replace the state by that of this snapshot, after all batches that were handed over before. Then feed the applier's `Input::Applied`.
+    /// Restore the state machine from this snapshot, after all earlier batches are applied. Then pass the `Input::Applied` from `Applier::restored`
+    /// to the replica.
     Restore {
         /// The last entry of the snapshot.
         last: EntryId,
@@ -115,7 +116,7 @@ pub enum Effect {
         /// The peer that accepted this process before and refuses it now.
         by: NodeId,
     },
-    /// A request about the cluster is answered.
+    /// Answer an operator's request for a leadership transfer or a membership change.
     AnswerCluster {
         /// The ticket of the caller that gets the answer.
         ticket: Ticket,
@@ -133,7 +134,7 @@ pub enum Effect {
 pub struct ApplyBatch {
     /// Consecutive entries.
     pub entries: Vec<Entry>,
-    /// The callers, sorted by index. At most one for each index.
+    /// The callers that wait for entries of this batch, sorted by log index. Each entry has at most one caller.
     pub waiting: Vec<Waiting>,
 }
 
@@ -158,7 +159,7 @@ pub enum FetchPurpose {
     Peer(NodeId),
     /// The entries repair the damaged log of a peer.
     Repair(NodeId),
-    /// The entries are applied on this node, for example after a restart.
+    /// This node reads the log entries in order to apply them, for example after a restart.
     Apply,
 }
 

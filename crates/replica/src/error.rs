@@ -53,8 +53,10 @@ pub enum ProposeError {
     /// The request id was used for another command.
     #[error("this request id was used before with another command")]
     KeyReused,
-    /// The command changes nothing, because it does not decode, [`StateMachine::check`](crate::state_machine::StateMachine::check) refuses it, or
-    /// its entry is skipped on all nodes after `apply` panicked. The text is not part of the replicated state.
+    /// The command is invalid and changes nothing. Either it does not decode, or [`StateMachine::check`](crate::state_machine::StateMachine::check)
+    /// refuses it, or all nodes skip its entry because `apply` panicked.
+    ///
+    /// The string gives the reason. It is not part of the replicated state.
     #[error("the command is not valid: {0}")]
     Malformed(String),
     /// The command was applied, but this node cannot deliver the reply: it does not decode, because the nodes run different versions, or it is

@@ -8,11 +8,11 @@ use crate::request::CommandEnvelope;
 /// The steps of one proposal that one node has recorded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trace {
-    /// The node that recorded these steps.
+    /// The node that recorded this trace.
     pub node: NodeId,
     /// When this node received the proposal, on its monotonic clock in microseconds.
     pub started_us: u64,
-    /// The steps recorded so far.
+    /// The steps that the proposal has gone through so far, such as "appended" and "committed".
     pub steps: Vec<Step>,
 }
 
@@ -22,12 +22,12 @@ impl Trace {
         Trace { node, started_us: now_us, steps: Vec::new() }
     }
 
-    /// Adds a step of this node.
+    /// Records in the trace that `what` happened to the proposal at the time `now_us`.
     pub fn add(&mut self, now_us: u64, what: StepKind) {
         self.steps.push(Step { node: self.node, at_us: now_us.saturating_sub(self.started_us), what });
     }
 
-    /// Adds a step of this node, unless it is recorded already.
+    /// Records in the trace that `what` happened to the proposal, unless the trace already contains `what`.
     pub(crate) fn add_once(&mut self, now_us: u64, what: StepKind) {
         if !self.steps.iter().any(|step| step.what == what) {
             self.add(now_us, what);
@@ -41,8 +41,9 @@ impl Trace {
     }
 }
 
-/// The steps of a proposal with a trace context, as the leader recorded them. Unlike the steps in the caller's answer, this recording continues until
-/// the other nodes have stored the entry.
+/// The leader's trace of one proposal, for distributed tracing. Only a proposal with a W3C trace context gets such a trace.
+///
+/// The leader continues this trace after it has answered the caller, until all peers have stored the entry or a timeout expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderTrace {
     /// The W3C trace context (`traceparent`).

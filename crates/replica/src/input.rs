@@ -27,7 +27,7 @@ pub struct Now {
 /// The result of reading a piece of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Piece {
-    /// The piece was read.
+    /// The requested piece of the snapshot was read successfully.
     Here {
         /// The snapshot that the piece belongs to.
         name: SnapshotName,
@@ -89,7 +89,7 @@ pub enum Input {
         forwarded: Vec<(Ticket, crate::effect::Outcome)>,
         /// The ids of the sessions for which local callers got the error `SessionUnknown` in this batch. Nearly always empty.
         unknown_sessions: Vec<u128>,
-        /// New state marks, to be compared with those of the peers.
+        /// The state hashes that the applier took during this batch. The replica compares them with the hashes of the peers.
         marks: Vec<StateMark>,
         /// The feature level after the batch.
         level: Level,
@@ -126,7 +126,7 @@ pub enum Input {
         to: NodeId,
         /// The last entry that the snapshot covers.
         last: EntryId,
-        /// The piece, or the reason why it could not be read.
+        /// The requested piece of the snapshot, or the reason why it could not be read.
         found: Piece,
     },
     /// A piece of the snapshot that this node fetches was stored.

@@ -8,8 +8,8 @@ use crate::replica::Replica;
 use crate::request::CommandKind;
 
 impl Replica {
-    /// If this node leads, proposes the highest level that all members understand, if that is higher than the present one. An entry that is lost
-    /// is proposed again. A repeated entry changes nothing.
+    /// On the leader: proposes to raise the cluster's feature level to the highest level that all members understand. The proposal is repeated at
+    /// intervals until the level is raised. Duplicate entries change nothing.
     pub(crate) fn raise_level(&mut self) {
         if self.level == Level::default() || self.tick < self.level_not_before {
             return;

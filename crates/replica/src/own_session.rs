@@ -1,5 +1,5 @@
-//! The session that a node uses for callers without a request id (thesis 6.3). With a request id, the node can retry a proposal after any
-//! failure, and it is still applied once.
+//! The node's own session (thesis 6.3). If a caller gives no request id, the node generates one from this session. The node can then retry the
+//! proposal after any failure, and the command is applied at most once.
 
 use std::collections::VecDeque;
 
@@ -33,7 +33,7 @@ impl OwnSession {
         OwnSession { id, state: State::Closed, lowest: 1, answered: VecDeque::new() }
     }
 
-    /// The command that opens the session. `None` if it is open or is being opened.
+    /// Returns the command that opens the session, or `None` if the session is already open or being opened.
     pub(crate) fn open(&mut self) -> Option<CommandEnvelope> {
         if self.state != State::Closed {
             return None;

@@ -49,7 +49,7 @@ pub enum PeerMessage {
         /// The position of the piece within the snapshot, counted from 0.
         piece: u64,
     },
-    /// The answer to `SnapshotAsk`.
+    /// One piece of a snapshot, sent to the peer that requested it with `SnapshotAsk`.
     SnapshotPiece {
         /// The snapshot that the piece belongs to.
         name: SnapshotName,
@@ -68,9 +68,9 @@ pub enum PeerMessage {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// To all members: the sender's newest state marks, to be compared (`divergence`).
+    /// To all members: the sender's newest state hashes. The receiver compares them with its own hashes to detect diverged state machines.
     StateMarks {
-        /// The state marks, sorted by index.
+        /// The sender's state hashes, each with its log index, sorted by that index.
         marks: Vec<StateMark>,
     },
     /// To a peer after the connection was opened: the addresses of all members. The runtime handles it.

@@ -459,5 +459,6 @@ impl Replica {
     }
 }
 
-/// The most consecutive overload refusals that count for the backoff. Each after the first doubles the retry pause, up to 32 times the first pause.
+/// Limits the exponential backoff of a proposal that is refused as overloaded. The retry pause stops doubling after this many refusals in a row. It
+/// is then 32 times the first pause.
 const OVERLOADS_COUNTED_MAX: u8 = 6;

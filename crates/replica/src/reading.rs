@@ -97,7 +97,8 @@ impl Replica {
         }
         let (last, leaderless) = (self.raft.status().persisted, self.raft.leader().is_none());
         let error = if leaderless && self.is_removed() {
-            // A removed node gets no answer from its last leader. Cancel the open read requests, so that their reads are refused below.
+            // This node was removed, so the leader will not answer its requests for a read index. Cancel these requests, so that the code below
+            // refuses the reads that wait for them.
             self.ask_stale_anew(true);
             ReadError::Removed
         } else if self.raft.must_not_lead() {

@@ -14,7 +14,7 @@ use crate::input::Ticket;
 /// not even after a restart, so a late answer never confirms a newer read.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// Reads that no read request was sent for.
+    /// The reads for which this node must still ask the leader for a read index.
     waiting: Vec<Read>,
     /// No read request is sent before this tick, because the last one was refused. 0 after a change of the leader.
     pub(crate) not_before: u64,
@@ -53,7 +53,8 @@ impl Reads {
         self.lens[usize::from(of_peers)]
     }
 
-    /// Queues a read. If it comes from a peer, any pause before the next read request is cancelled: peers pause between their own retries.
+    /// Queues a read. A read from a peer cancels this node's retry pause (`not_before`). The peer already pauses before it retries, so a second pause
+    /// here is not needed.
     pub(crate) fn push(&mut self, read: Read) {
         let is_first = self.lens == [0, 0];
         self.expiry = if is_first { read.deadline } else { self.expiry.min(read.deadline) };
@@ -107,7 +108,7 @@ impl Reads {
         (peers, len)
     }
 
-    /// The numbers of the read requests that must be repeated by `tick`.
+    /// Returns the ids of the unanswered read requests whose retry is due at or before `tick`.
     pub(crate) fn stale(&self, tick: u64) -> Vec<u64> {
         let due = |(_, request): &(&u64, &ReadRequest)| request.resend_at <= tick;
         self.requests.iter().take_while(due).map(|(number, _)| *number).collect()
@@ -125,8 +126,9 @@ impl Reads {
         Some(first.remove_entry())
     }
 
-    /// Removes and returns the reads that this node cannot serve while it receives no new entries: the reads with a read index above `last`, the end
-    /// of its log. If `leaderless` is set, also returns the reads that still wait for a read request.
+    /// Removes and returns the reads that this node cannot serve without new log entries. These reads have a read index above `last`, the last persisted index.
+    ///
+    /// If `leaderless` is set, also removes and returns the reads for which this node must still ask a leader for the read index.
     pub(crate) fn refuse_starved(&mut self, last: Index, leaderless: bool) -> Vec<Read> {
         let mut refused: Vec<Read> = self.confirmed.split_off(&last.next()).into_values().flatten().collect();
         if leaderless {

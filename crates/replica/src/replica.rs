@@ -62,9 +62,9 @@ pub struct Replica {
     pub(crate) fetch_told_tick: u64,
     /// The snapshots that peers fetch from this node.
     pub(crate) supplier: Supplier,
-    /// The numbers of proposals whose steps are recorded. Answered proposals are removed later.
+    /// The ids of the proposals for which this node records a trace. `follow_traces` removes the ids of answered proposals.
     pub(crate) traced: Vec<u64>,
-    /// Committed proposals with a trace context, until they are reported.
+    /// The unfinished distributed traces of committed proposals. A trace stays here until it is passed to the runtime in `Effect::Traced`.
     pub(crate) committed_traces: Vec<CommittedTrace>,
     /// The term in which this node led at the end of the last turn.
     leading: Option<Term>,
@@ -74,7 +74,7 @@ pub struct Replica {
     is_refused: bool,
     /// Answers for peers. They are sent together at the end of the turn.
     replies: BTreeMap<NodeId, Vec<(Ticket, ForwardAnswer)>>,
-    /// The state marks of this node and of its peers.
+    /// Compares the state hashes of this node with those of its peers, to detect diverged state machines.
     divergence: Divergence,
     /// The feature level after the last applied entry. 0 if nothing was applied since the start.
     pub(crate) level: Level,
@@ -84,7 +84,8 @@ pub struct Replica {
     pub(crate) timer: Timer,
     /// The peers that have accepted a connection from this process, each with the start number that this node sent in that handshake.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// The highest `known` value of an `Input::OlderStart` for which this node has already marked its data folder as outdated.
+    /// A peer can report a newer start number of this node (`Input::OlderStart`). This node then marks its data folder as outdated. This field is the
+    /// highest start number that has caused such a mark.
     marked_for: u64,
     /// Unanswered requests of operators.
     pub(crate) operators: Callers<ClusterCall>,
@@ -328,16 +329,16 @@ impl Replica {
         self.effects.push(Effect::Send { to, message });
     }
 
-    /// Handles a peer that refuses the connection because it has seen a more recent start of this node, with the start number `known`. Either this
+    /// Handles a peer that refuses the connection because it has seen a newer start of this node. `known` is the number of that start. Either this
     /// node runs on an older copy of its data folder, or a second process has started on a copy.
     ///
-    /// On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged. The peer keeps refusing. On a
-    /// refusal that arrives after the mark is durable:
-    /// - If the peer had accepted this process before, a second process has replaced it, and this process stops.
+    /// On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged. The peer keeps refusing. Once the
+    /// mark is durable, the next refusal has one of two results:
+    /// - If the peer accepted this process earlier, a second process has replaced this one. This process stops.
     /// - Otherwise this process takes a start number above `known`, which the peer accepts.
     ///
-    /// Catching up with the leader clears the mark. The same `known` does not set the mark again. Otherwise a node that catches up between every two
-    /// refusals would never take the higher start number.
+    /// The node may catch up with the leader between two refusals, which clears the mark. A repeated refusal with the same `known` still has one of
+    /// the two results above. If it only set the mark again, the node might never raise its start number.
     fn on_older_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;
@@ -549,13 +550,12 @@ impl Replica {
         }
     }
 
-    /// Compares new state marks of this node or of a peer with those of the others.
     fn on_marks(&mut self, from: NodeId, marks: Vec<StateMark>) {
         let (membership, node) = (self.raft.membership(), self.raft.node());
         self.effects.extend(self.divergence.on_marks(&membership, node, from, marks).map(Effect::Diverged));
     }
 
-    /// Sends this node's new state marks to all other members.
+    /// Sends this node's new state hashes to all other members.
     fn send_marks(&mut self) {
         let marks = std::mem::take(&mut self.divergence.untold);
         if marks.is_empty() {

@@ -38,7 +38,8 @@ pub enum CommandKind {
 pub struct CommandEnvelope {
     /// The kind of the command.
     pub kind: CommandKind,
-    /// Makes the command exactly-once. If the caller gives none, the node uses its own session.
+    /// The id that lets the cluster recognise retries, so that the command is applied only once. If this is `None`, the node generates an id from its
+    /// own session.
     pub request_id: Option<RequestId>,
     /// The user or system that sent the proposal. The state machine gets this name and can record it in a history.
     pub actor: Option<String>,

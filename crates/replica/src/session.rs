@@ -191,8 +191,10 @@ impl Sessions {
 
     /// Whether a request with an unknown key may be a retry whose key was already evicted.
     ///
-    /// The client sent its first attempt at most `age_ms` + [`KEY_DELAY_MS`] before `uptime_ms`. The result is true if a key that was logged since
-    /// then was evicted. The bound is safe, because the cluster uptime never runs faster than real time.
+    /// First computes the earliest possible time of the client's first attempt: `uptime_ms` - `age_ms` - [`KEY_DELAY_MS`]. Returns true if any
+    /// evicted key was logged at or after that time.
+    ///
+    /// The computed time is never too late, because the cluster uptime never runs faster than real time.
     fn may_have_evicted(&self, uptime_ms: u64, age_ms: u64) -> bool {
         if planted::is(Bug::ForgottenKeyApplied) {
             return false;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// A sorted map. The first change to a shared chunk copies that chunk. A chunk is a sorted queue, because most keys arrive in rising order, and
-/// most are removed in that order too.
+/// A sorted map that stores its entries in chunks. Clones of the map share the chunks, and copy a chunk only to change it (copy-on-write). Each chunk
+/// is a sorted queue, because most keys are inserted and removed in ascending order.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMap<K, V> {
     /// The entries of the map, in sorted chunks. Each chunk is stored under a lower bound of its keys. Invariant: a chunk holds 1 to `CHUNK_LEN_MAX`
@@ -166,7 +166,7 @@ impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
 
 impl<T: Clone + Eq> Eq for SharedQueue<T> {}
 
-/// The most entries of a chunk. Copying a chunk takes some microseconds, and a million entries make a few thousand chunks.
+/// The maximum number of entries in a chunk. At this size, a chunk is copied in a few microseconds, and a million entries need only a few thousand chunks.
 const CHUNK_LEN_MAX: usize = 512;
 
 #[cfg(test)]

@@ -27,17 +27,18 @@ pub(crate) struct Fetch {
     pub(crate) last: EntryId,
     /// The name of the snapshot and the number of its pieces, once the first piece is stored.
     pub(crate) known: Option<(SnapshotName, u64)>,
-    /// The first piece that is not stored.
+    /// The number of the first snapshot piece that is not stored yet.
     stored: u64,
     /// All snapshot pieces below this number have arrived. Invariant: `come >= stored`.
     come: u64,
     /// Snapshot pieces that wait for an earlier piece to arrive, by piece number. Invariant: each piece was requested.
     parked: BTreeMap<u64, Bytes>,
-    /// The first piece that was not requested. Invariant: at least `come`, and at most `stored` plus `snapshot_window_len`.
+    /// The number of the first snapshot piece that was not requested yet. Invariant: this number is not below the first missing piece, and at most
+    /// `snapshot_window_len` above the first piece that is not stored.
     asked: u64,
     /// The tick at which the retry timer was last restarted: when the transfer began, a piece was stored, or missing pieces were requested again.
     heard_tick: u64,
-    /// How many times in a row no piece arrived in time.
+    /// How many times in a row the wait for the next snapshot piece has timed out.
     retries: u64,
     /// Whether all pieces are stored and the snapshot was passed to the Raft core.
     pub(crate) whole: bool,
@@ -156,10 +157,10 @@ impl Fetcher {
     }
 }
 
-/// The pieces that peers have requested from this node.
+/// The sending side of snapshot transfers. It queues the requests of peers for snapshot pieces, and limits the send rate.
 #[derive(Debug, Default)]
 pub(crate) struct Supplier {
-    /// The requests, in order. Invariant: at most `snapshot_asks_len_max`.
+    /// The requests of peers for snapshot pieces, oldest first. Invariant: the queue holds at most `snapshot_asks_len_max` requests.
     asks: VecDeque<Ask>,
     /// The number of pieces that are being read.
     reading: usize,
@@ -169,7 +170,7 @@ pub(crate) struct Supplier {
     pins: BTreeMap<NodeId, (EntryId, u64)>,
 }
 
-/// A piece that a peer asked for.
+/// A peer's request for one piece of a snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Ask {
     pub(crate) to: NodeId,
@@ -219,7 +220,7 @@ impl Supplier {
         self.credit_bytes = self.credit_bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
-    /// Whether requests for pieces are waiting because the rate limit is used up.
+    /// Whether requests for snapshot pieces are waiting because this node has reached its send rate limit.
     pub(crate) fn waits_for_credit(&self) -> bool {
         !self.asks.is_empty() && self.credit_bytes <= 0
     }

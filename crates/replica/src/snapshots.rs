@@ -71,7 +71,7 @@ impl Replica {
         }
     }
 
-    /// A requested piece was read, or does not exist.
+    /// Sends a snapshot piece to the peer that requested it. If the piece is missing or damaged, sends `SnapshotGone` instead.
     pub(crate) fn on_piece_read(&mut self, to: NodeId, last: EntryId, found: Piece) {
         self.snapshot_policy.wanted |= found == Piece::Damaged;
         if let Piece::Here { name, piece, bytes } = found {

@@ -52,7 +52,7 @@ pub struct ReplicaMetrics {
     pub refused_no_leader: u64,
     /// Proposals of local callers that timed out, with an unknown outcome.
     pub refused_timed_out: u64,
-    /// Proposals of local callers that were refused for another reason, for example as too large.
+    /// Proposals of local callers that were refused for a reason without its own counter, for example because the command was too large.
     pub refused_other: u64,
     /// Retries of proposals after a refusal, a lost message, a change of the leadership or a replaced entry.
     pub proposals_retried: u64,
@@ -88,7 +88,8 @@ pub struct ReplicaMetrics {
     pub snapshot_bytes_sent: u64,
     /// Bytes of snapshots received from peers.
     pub snapshot_bytes_received: u64,
-    /// The time from accepting a local proposal until its committed entry is handed to the applier, or until another leader has answered.
+    /// The latency of local proposals. It starts when this node accepts the proposal. It ends when the committed entry is handed to the applier, or
+    /// when the leader's reply to the forwarded proposal arrives.
     pub commit_latency_us: Histogram,
     /// The time from handing a batch to the applier until it is applied.
     pub apply_latency_us: Histogram,

@@ -170,5 +170,6 @@ impl Replica {
     }
 }
 
-/// The most unanswered cluster requests of a node. The limit is low because operators send them by hand. More are refused as `Overloaded`.
+/// The maximum number of unanswered operator requests (leadership transfers and membership changes) on a node. Further requests are refused as
+/// `Overloaded`. The limit is low because operators send these requests by hand.
 pub(crate) const REQUESTS_LEN_MAX: usize = 64;

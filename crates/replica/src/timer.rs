@@ -29,7 +29,7 @@ impl Timer {
         self.wake.take_if(|(_, index)| index.is_some_and(|index| index <= through));
     }
 
-    /// Proposal `number` was appended at `index`. Stores the index if the proposal is the pending wake entry.
+    /// Called when proposal `number` is appended at `index`. If that proposal is meant to fire the state machine's timer, stores the index.
     pub(crate) fn on_accepted(&mut self, number: u64, index: Index) {
         if self.wake == Some((number, None)) {
             self.wake = Some((number, Some(index)));

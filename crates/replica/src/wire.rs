@@ -7,7 +7,7 @@ use quorate_core::types::{EntryId, Index, NodeId, Term};
 use crate::input::Ticket;
 use crate::state_machine::DecodeError;
 
-/// A value in a message.
+/// A type that can be encoded into, and decoded from, a message between nodes.
 pub(crate) trait Wire: Sized {
     /// Appends the value.
     fn put(&self, out: &mut Writer);

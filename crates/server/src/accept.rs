@@ -233,7 +233,7 @@ const REFUSALS_LEN_MAX: usize = 64;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The minimum interval between two checks of a connection.
+/// The server checks periodically whether a connection is idle or its client has stopped reading. This is the minimum interval between two checks.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The interval between two pings on a quiet HTTP/2 connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);

@@ -56,7 +56,7 @@ pub(crate) async fn answer(app: &App, connection: &Arc<Connection>, mut request:
     response
 }
 
-/// Checks the memory, the host and the role of a request, and runs its handler.
+/// Reserves memory for a request, checks its host name and the client's permissions, and then runs the handler of the route.
 async fn admit(
     app: &App,
     connection: &Arc<Connection>,
@@ -137,7 +137,7 @@ fn deliberate(headers: &HeaderMap) -> Result<(), Failure> {
     ))
 }
 
-/// The memory of a request's head: the target, and the headers with the overhead of the library.
+/// Estimates the bytes of memory for the path, query and headers of a request. Each header counts 64 extra bytes, for the overhead of the HTTP library.
 fn head_bytes(request: &Request) -> usize {
     let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 64);
     request.uri().path().len() + request.uri().query().map_or(0, str::len) + headers.sum::<usize>()

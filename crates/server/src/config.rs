@@ -94,8 +94,10 @@ pub struct ListenSettings {
     pub insecure: bool,
 }
 
-/// The addresses at which others reach the server, if they differ from the listen addresses: for example in a container, or if the server listens on all
-/// addresses. Nodes in `cluster.members` have their addresses there. Port 0 means the port of the listen address.
+/// The addresses at which clients and peers reach this server, if they differ from the listen addresses. They differ, for example, in a container, or
+/// if the server listens on `0.0.0.0`. Port 0 means the port of the listen address.
+///
+/// If `cluster.members` already gives an address of this node, that address must not be set here too.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AdvertiseSettings {
     /// The address at which clients reach this node, which the server reports in its answers: `host:port`.
@@ -509,8 +511,9 @@ pub(crate) fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     }
 }
 
-/// Returns the address to advertise. It is the configured address `named`, in which port 0 means the port of `bound`.
-/// If `named` is `None`, it is the listen address `bound`, or `None` if that is a wildcard such as `0.0.0.0`.
+/// Returns the address to advertise:
+/// - The configured address `named`, if there is one. Port 0 is replaced by the port of the listen address `bound`.
+/// - Otherwise `bound`. If `bound` is a wildcard such as `0.0.0.0`, returns `None`.
 fn address_for_others(named: Option<&String>, bound: SocketAddr) -> Option<String> {
     match named.and_then(|named| host_and_port(named).ok()) {
         Some((host, 0)) => Some(format!("{host}:{}", bound.port())),

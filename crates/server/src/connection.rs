@@ -1,10 +1,10 @@
 //! Counts the memory that clients use: the received part of requests, and answers that were not read yet.
 //!
 //! Each connection has a few KiB of its own, so that a small request always has memory. Further memory comes from a budget that all connections
-//! share. **After a reservation, at least as much must stay free as the connection held before it.** So a connection that grows in small steps gets
-//! about half of the budget at most.
+//! share. **A connection that holds N bytes of the budget may take more only if at least N bytes remain free afterwards.** So a connection that grows
+//! in small steps gets at most about half of the budget.
 //!
-//! The server closes connections whose clients do not read their answers in time, and idle connections.
+//! The server closes a connection if it is idle, or if its client does not read an answer in time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,7 +25,7 @@ pub(crate) struct Budget {
 #[derive(Debug)]
 pub(crate) struct Connection {
     budget: Arc<Budget>,
-    /// How the client may use the server.
+    /// Whether the client must authenticate, and the certificate that it presented, if any.
     pub(crate) access: Access,
     state: Mutex<State>,
 }
@@ -42,7 +42,7 @@ pub(crate) enum Access {
 /// The state of a connection.
 #[derive(Debug)]
 struct State {
-    /// The bytes in use. Invariant: the bytes above `OWN_BYTES` are taken from the budget.
+    /// The bytes of memory that this connection has reserved. Invariant: the part above `OWN_BYTES` is counted in the `Budget` that all connections share.
     held: usize,
     /// The number for the next exchange (a request with its answer).
     next: u64,
@@ -78,7 +78,7 @@ pub(crate) enum Condition {
 }
 
 impl Budget {
-    /// A budget of `bytes_max` bytes.
+    /// Creates a memory budget of `bytes_max` bytes, which all client connections share.
     pub(crate) fn new(bytes_max: usize) -> Budget {
         Budget { bytes_max, taken: AtomicUsize::new(0) }
     }

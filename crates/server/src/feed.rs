@@ -39,7 +39,7 @@ enum State {
 /// The reason why a reader ends.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// The next event is no longer kept.
+    /// The change feed has already evicted the next event that the reader needs.
     Gone,
     /// The feed cannot be read, because the node has stopped or failed.
     Failed,
@@ -197,7 +197,8 @@ mod tests {
     use crate::config::ServerConfig;
     use crate::routes::tests::Guarded;
 
-    /// Regression test: the first reader of the change feed removed a webhook named `none` that was added at the same moment.
+    /// Regression test: the server starts the change feed with a command that must have no effect. The bug was that this command removed any webhook
+    /// named `none`.
     #[tokio::test]
     async fn the_command_that_starts_the_feed_changes_no_hook() {
         let guarded = Guarded::start(&[], 4).await;
@@ -212,7 +213,8 @@ mod tests {
         assert_eq!(hook().await, Some(before));
     }
 
-    /// The hub skips events that were evicted before it could read them. Its readers must still detect the gap.
+    /// The change feed may evict events before the task that distributes them (`Hub`) has read them. The readers of the feed must still detect that
+    /// events are missing.
     #[tokio::test]
     async fn a_reader_is_told_that_events_are_gone_also_if_the_hub_has_missed_them() {
         let directory = tempfile::tempdir().unwrap();
@@ -234,7 +236,7 @@ mod tests {
             |id: u64| Command::Create { machine: "lifecycle".into(), id: id.to_string(), context: None };
         app.node.propose(create(0)).await.unwrap();
         assert!(reader.next().await.is_ok());
-        // The reader has caught up, and now waits for new events from the hub.
+        // The feed reader has returned all past events, and now waits for a new event.
         let nothing = tokio::time::timeout(Duration::from_millis(200), reader.next()).await;
         assert!(nothing.is_err(), "{nothing:?}");
         // Overflow the feed with a single log entry: this transaction produces more events than the feed keeps.

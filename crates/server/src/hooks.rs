@@ -63,7 +63,8 @@ pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
-    // Call `App::place` even if `from` is `None`: it starts the change feed, and `App::feed_word` returns 0 until the feed has started.
+    // `App::place` also starts the change feed, so it is called even if the request has no start position (`from`). The hook must store the hash that
+    // identifies the feed, and that hash exists only after the feed has started.
     let place = app.place(from).await?;
     let place = from.map(|_| place);
     let cluster = app.feed_word().await;

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct Hub {
     readers: Mutex<Readers>,
-    /// Wakes the hub's task when a new reader subscribes.
+    /// Wakes the task that distributes the feed's events when a new reader subscribes.
     joined: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Readers {
-    /// Whether the hub's task is running. The task ends when there are no readers.
+    /// Whether the task that distributes the feed's events is running. The task ends when the feed has no readers.
     is_running: bool,
     /// The feed position up to which the hub has distributed all events to its subscribers.
     through: Place,
@@ -114,7 +114,7 @@ impl Readers {
     }
 }
 
-/// The hub's task: reads new events from the feed and distributes them until no reader is left.
+/// The task that reads new events from the change feed and distributes them to the subscribed readers. It ends when no reader is left.
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     let everything = Arc::new(EventFilter::default());
     let (mut after, mut cleaned) = (None, Instant::now());
@@ -123,8 +123,8 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
         let (filter, from) = (Arc::clone(&everything), after);
         let read = move |registry: &Registry| {
             let from = from.or(registry.feed_end())?;
-            // If the feed has evicted events that the hub has not read, skip to the end of the feed.
-            // The hub then unsubscribes all readers, and each reader detects the gap when it reads the feed itself.
+            // If the feed has evicted events before this task read them, skip to the end of the feed. This task then unsubscribes all readers. Each
+            // reader detects the gap when it reads the feed directly.
             let page = registry.feed_after(from, &filter, PAGE_LEN);
             let end = registry.feed_end()?;
             Some((from, page.unwrap_or(FeedPage { events: Vec::new(), through: end })))
@@ -163,7 +163,7 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     }
 }
 
-/// The maximum number of events that the hub queues for one reader.
+/// The maximum number of feed events that can wait in the queue of one reader.
 const NEWS_LEN_MAX: usize = 256;
 /// The maximum number of events that one read returns.
 pub(crate) const PAGE_LEN: usize = 1_000;

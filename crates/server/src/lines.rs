@@ -42,15 +42,16 @@ pub(crate) struct Intake {
 pub(crate) struct Answers {
     lanes: Arc<Lanes>,
     slots: mpsc::Receiver<Slot>,
-    /// The oldest request line without an answer: the key of its `Lane`, its pending proposal and its memory reservation.
+    /// The oldest unanswered line of the batch request. The tuple holds the key of the line's queue in `Lanes`, the line's proposal and the line's
+    /// memory reservation.
     current: Option<(u64, Sent, Held)>,
 }
 
 /// A line of a batch request in the queue that keeps the answers in order.
 enum Slot {
-    /// The server has refused the line without proposing it, so its answer is ready.
+    /// The answer to a line of a batch request that the server refused without proposing it.
     Answered(Box<BatchAnswer>),
-    /// The line has no answer yet. Holds the key of its instance's queue (`Lane`) and its memory reservation.
+    /// An unanswered line of a batch request. The fields are the key of the line's queue in `Lanes` and the line's memory reservation.
     Open(u64, Held),
 }
 
@@ -63,8 +64,9 @@ struct Lanes {
 
 /// The queue of unanswered batch lines for one instance. Only the first line was sent to the node.
 struct Lane {
-    /// The pending proposal for the batch line at the front of this queue.
-    /// `None` if [`Answers`] is already awaiting it, or if the line was not proposed because an earlier line got no outcome.
+    /// The proposal that was sent for the first batch line in this queue. It is `None` in two cases:
+    /// - [`Answers`] has taken the proposal and is awaiting it.
+    /// - The line was not proposed, because an earlier line got no outcome.
     first: Option<Sent>,
     later: VecDeque<CheckedLine>,
 }

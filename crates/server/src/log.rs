@@ -18,7 +18,7 @@ use crate::config::LogFormat;
 use crate::problem::{Failure, json};
 use crate::settings::log_filter;
 
-/// The filter of the log. A process has one log, even if it runs several nodes.
+/// The filter for `tracing` log messages. A process has only one filter, even if it runs several nodes.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// Starts logging to stderr. A program with its own `tracing` subscriber need not call this. A second call has no effect.

@@ -121,7 +121,8 @@ async fn check_applied(app: &App) -> HealthCheck {
     }
 }
 
-/// Checks that the disk is not full and keeps up with the log. After a failed write the node stops, and the check `loop` fails.
+/// Checks that the disk is not full and that not too many log entries wait to be written. Other write errors stop the node, and `check_loop` reports
+/// a stopped node.
 fn check_disk(app: &App) -> HealthCheck {
     if let Some(detail) = problem(app, &[FindingCode::DiskFull]) {
         return check("disk", false, detail);
@@ -155,7 +156,7 @@ fn check(name: &str, ok: bool, detail: impl Into<String>) -> HealthCheck {
     HealthCheck { name: name.to_owned(), ok, detail: detail.into() }
 }
 
-/// The time limit of a check.
+/// How long a health check or `GET /metrics` waits for the node to respond.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The node is not ready if more entries than this wait for the disk.
 const UNPERSISTED_LEN_MAX: u64 = 100_000;

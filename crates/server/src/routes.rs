@@ -475,7 +475,7 @@ pub(crate) mod tests {
         ROUTES.iter().map(|route| format!("{} {}", route.method, route.path)).collect()
     }
 
-    /// The role of a route in [`NEEDED`].
+    /// Returns the role that a caller needs for `route`, according to the table [`NEEDED`]. Returns `None` if no role is needed.
     fn needed(route: &str) -> Option<Role> {
         let line = NEEDED.lines().map(str::trim).find(|line| {
             let routes = Role::ALL.iter().find_map(|role| line.strip_prefix(role.name())).unwrap_or(line);
@@ -637,7 +637,7 @@ pub(crate) mod tests {
         guarded.server.shutdown().await;
     }
 
-    /// A node must stop trusting its table of principals without a leader. Otherwise a partitioned node would accept a revoked token forever.
+    /// A node that has no leader must soon stop accepting tokens. Otherwise a partitioned node would accept a revoked token forever.
     #[tokio::test]
     async fn a_node_without_a_leader_soon_accepts_no_token() {
         let directory = tempfile::tempdir().unwrap();

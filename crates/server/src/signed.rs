@@ -149,7 +149,8 @@ mod tests {
         let (status, body) = ask("p0", "a", &signed, &[("quorate-actor", "bob")]).await;
         assert!(status == 400 && body.contains("not signed"), "{body}");
 
-        // An expired signed proposal is rejected. The state machine does this check, so that it does not affect retries of applied proposals.
+        // An expired signed proposal is rejected. The expiry is checked in the state machine, and a retry of an applied proposal never reaches the
+        // state machine. So such a retry gets its stored reply even after the expiry.
         let expired = with(&|text| (text.until_ms, text.key) = (1, "old".to_owned()), 1);
         let (status, body) = ask("p0", "a", &expired, &[]).await;
         assert!(status == 403 && body.contains("time limit"), "{body}");

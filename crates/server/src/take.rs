@@ -35,8 +35,8 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let (waits, first) = (!wait.is_zero(), call.number::<u64>("after")?);
     let is_repeated = call.write_headers()?.request_id.is_some()
         && (first.is_none() || call.header(QUORATE_AGE_MS)? != Some("0"));
-    // `before` is a log index: a reply at or below it is a stored reply to an earlier call.
-    // `read_index` also lets this node catch up, so that it sees all existing instances.
+    // `before` is a log index. If the index in a reply is at most `before`, the reply was stored for an earlier call. Calling `read_index` has a
+    // needed side effect: this node catches up, and then sees all existing instances.
     let mut before = match (is_repeated, waits) {
         (true, _) => None,
         (false, true) => Some(app.read_index().await?),

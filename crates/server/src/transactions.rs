@@ -33,7 +33,8 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(outcome.meaning().status, &outcome))
 }
 
-/// The command of a step. The role of the caller is checked for each machine, because the path of the request names none.
+/// Converts one step of a transaction or batch request into a command. Checks that the caller has the role proposer for the step's machine. The
+/// router cannot check this, because the request path contains no machine name.
 pub(crate) fn command(caller: Option<&Arc<Caller>>, step: TransactionStep) -> Result<Command, Failure> {
     let TransactionStep { machine, id, event, to, context, data, expect } = step;
     if let Some(caller) = caller.filter(|caller| !caller.may(Role::Proposer, Some(&machine))) {

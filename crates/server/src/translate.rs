@@ -63,7 +63,7 @@ pub(crate) fn outcome_word(outcome: &Outcome) -> &'static str {
     }
 }
 
-/// The label of a creation in the metrics.
+/// The metric label for the outcome of a request to create an instance.
 pub(crate) fn creation_word(creation: &Creation) -> &'static str {
     match creation {
         Creation::Created(_) => "created",

@@ -128,7 +128,7 @@ mod tests {
         Scene::new(1, Profile::draw(1), network, Trace::new(TraceMode::Off))
     }
 
-    /// Runs the alarms until the deadline is reached. Returns the elapsed ticks and the current time.
+    /// Advances the simulated time from alarm to alarm until `timer` expires. Returns the number of elapsed ticks and the current time.
     fn next_due(scene: &mut Scene, timer: &mut Timer) -> (u64, u64) {
         loop {
             assert!(scene.take_before(u64::MAX).is_some(), "there is always an alarm");
@@ -146,7 +146,7 @@ mod tests {
         let mut timer = Timer::start(life, clock, 0);
         timer.set_deadline(&mut scene, 20);
         assert_eq!(next_due(&mut scene, &mut timer), (20, 200_000));
-        // The deadline is postponed: the alarm rings too early and is set again.
+        // Set the timer to 5 ticks, and then postpone it. The timer's alarm still rings at the old time, as intended, and the timer then sets a new alarm.
         timer.set_deadline(&mut scene, 5);
         assert_eq!(timer.take_ticks(235_000), 3);
         timer.set_deadline(&mut scene, 10);

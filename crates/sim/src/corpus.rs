@@ -14,7 +14,7 @@ pub struct Page {
     pub path: PathBuf,
     /// The seed and the options that reproduce the run.
     pub recipe: Recipe,
-    /// The defect and its repair. Empty until an engineer has added it.
+    /// A description of the bug that made this run fail, and of the fix. Empty until an engineer writes the description.
     pub story: String,
 }
 

@@ -29,9 +29,11 @@ pub const PATTERNS: u16 = 1 << (NODES * ENTRIES);
 /// The results of all damage patterns with the same number of damaged copies.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Row {
-    /// The number of patterns in which all nodes applied all four entries correctly, and a new proposal was committed.
+    /// The number of disk damage patterns from which the cluster recovered without help: every node applied the whole log correctly, and a new
+    /// proposal was committed.
     pub recovered: u32,
-    /// The number of patterns in which no node led or truncated its log, and the cluster recovered after one node's files were restored.
+    /// The number of disk damage patterns that made the cluster unavailable until one node's files were restored. Until then, no node became leader
+    /// or truncated its log.
     pub unavailable: u32,
 }
 

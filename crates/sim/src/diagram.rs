@@ -23,7 +23,7 @@ enum Step {
     Node { node: NodeId, what: String },
     /// A client sends a request or receives a response.
     Client { what: String },
-    /// An event that is drawn across all nodes, such as a fault.
+    /// An event that the sequence diagram shows across the columns of all nodes, such as a fault.
     World { what: String },
 }
 

@@ -114,7 +114,7 @@ impl SimDisk {
         self.0.borrow_mut().crash(Outcome::Chance);
     }
 
-    /// A loss of power that loses all unsynced writes and names.
+    /// Simulates a power loss that undoes all unsynced changes: writes, and the creation, renaming and removal of files.
     pub fn crash_losing_all(&self) {
         self.0.borrow_mut().crash(Outcome::Lost);
     }

@@ -1,4 +1,5 @@
-//! The nodes of which two processes run, and which process each peer is connected with. `member/two_processes.rs` starts and ends the processes.
+//! Tracks a simulated fault: two processes run with the same node id. This module records which of the two processes each peer is connected to.
+//! `member/two_processes.rs` starts and ends the processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +11,17 @@ use crate::event::Life;
 #[derive(Debug, Default)]
 pub(crate) struct Doubles(pub(crate) BTreeMap<NodeId, Connections>);
 
-/// The connections between the peers and the two processes of one node.
+/// The connections of the peers to a node that runs twice by mistake, as two processes with the same node id.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    /// The start number (`Life::number`) with which the newer process began. Lower numbers belong to the older process.
+    /// Distinguishes two processes with the same node id. The newer process has start numbers (`Life::number`) of at least this value, and the older
+    /// process has lower ones.
     pub(crate) newer_from: u64,
-    /// The peers that are connected with the newer process. All other peers are connected with the older one.
+    /// The peers that are connected to the newer of two processes with the same node id. All other peers are connected to the older process.
     pub(crate) moved: BTreeSet<NodeId>,
-    /// The peers that the newer process cannot reach before `reached_us`.
+    /// The peers that the newer of two processes with the same node id cannot reach before the time `reached_us`.
     pub(crate) unreached: BTreeSet<NodeId>,
-    /// The virtual time from which on the newer process can reach all peers, in microseconds.
+    /// The virtual time, in microseconds, at which the peers in `unreached` become reachable.
     pub(crate) reached_us: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The events of a run. The scene keeps them in its queue, and the world carries them out.
+//! The events of a simulation run. They wait in the event queue of `Scene` until `World` executes them.
 
 use bytes::Bytes;
 use quorate_core::types::{EntryId, Index, NodeId};
@@ -16,9 +16,9 @@ pub enum Event {
     Work(Life, Work),
     /// A message arrives as bytes.
     Arrive {
-        /// The sender.
+        /// The node process that sent the message.
         from: Life,
-        /// The receiver.
+        /// The node that receives the message.
         to: NodeId,
         /// The kind of the frame.
         kind: u8,
@@ -76,7 +76,7 @@ pub enum Event {
     Overthrow {
         /// The node that stands for election.
         by: NodeId,
-        /// The node whose messages are lost from then on.
+        /// If set, the network starts to drop all messages from this node when the election begins.
         unheard: Option<NodeId>,
     },
     /// An operator asks the leader to transfer its leadership to any other node.
@@ -89,7 +89,7 @@ pub enum Event {
     Heal,
 }
 
-/// The work of a part of a running node. A crash may happen between any two of these events.
+/// One step of a component of a running node, such as the replica, the log worker or the applier. The node may crash between any two steps.
 #[derive(Debug)]
 pub enum Work {
     /// The replica processes its queued inputs, and the resulting effects are executed.
@@ -100,7 +100,7 @@ pub enum Work {
     LogSync,
     /// The log looks up the positions of entries that the replica wants to read back.
     FetchPlan(Fetch),
-    /// The entries are read back from the log.
+    /// The node reads log entries from its disk, because the replica has requested them.
     FetchRead {
         /// Why the replica needs the entries from the log.
         purpose: FetchPurpose,
@@ -115,7 +115,7 @@ pub enum Work {
     SnapshotFinish,
     /// The log drops entries that a snapshot covers.
     Compact {
-        /// The last index that may be dropped.
+        /// The index of the last entry that the compaction may delete from the log.
         through: Index,
         /// The snapshots that peers are fetching.
         keep: Vec<EntryId>,

@@ -59,7 +59,7 @@ impl Faults {
         self.number
     }
 
-    /// The numbers of the faults that were injected so far.
+    /// The sequence numbers of the faults that were injected so far. The first fault of a run has number 1.
     pub fn struck(&self) -> Vec<u64> {
         let strikes = |number: &u64| self.only.as_ref().is_none_or(|only| only.contains(number));
         (1..=self.number).filter(strikes).collect()
@@ -90,7 +90,8 @@ impl Faults {
         if self.act(scene, members, class, anyone, target) {
             scene.count(class.name());
         }
-        // Links stay cut until they are healed, so half of the faults schedule a `Heal` event. An ambush heals the links itself.
+        // Links stay cut until they are healed, so half of the faults schedule a `Heal` event. The fault `Class::Ambush` needs no such event, because
+        // it heals the links itself.
         if class != Class::Ambush && self.rng.chance(500) {
             let lasts_us = 1 + self.rng.exponential(scene.profile.faults.pause_us);
             scene.after(lasts_us, Event::Heal);
@@ -98,7 +99,8 @@ impl Faults {
         true
     }
 
-    /// Starts an ambush, a fault that isolates a leader with a lease, unless one is in progress. Returns whether it started.
+    /// Starts the fault `Ambush`, which isolates a leader while that leader holds a lease. Returns false if such a fault is already in progress or is
+    /// not possible now.
     fn lie_in_wait(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) -> bool {
         let is_free = self.ambush.is_none();
         if is_free {
@@ -116,10 +118,10 @@ impl Faults {
         }
     }
 
-    /// Handles a node's response to a read or write that a fault has sent.
+    /// Handles a node's response to a test read or write that the fault injector sent.
     ///
     /// # Errors
-    /// When a read returns an older state than was known before the read began.
+    /// When a read returns a state that was already outdated before the read began.
     pub(crate) fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
         self.scouts.on_response(scene, response)
     }
@@ -329,9 +331,10 @@ impl Faults {
         let calm = scene.profile.calm;
         let all_run = members.values().all(Member::is_running) && members.values().any(Member::leads);
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
-        // A calm run must not pause its commits, so stop no node during a leadership transfer: losing the successor would cost an election timeout.
+        // A run with `profile.calm` checks that commits never pause. So it must not stop a node during a leadership transfer: if that node is the
+        // next leader, commits pause for an election timeout.
         let hands_over = scene.checks.calm.hands_over(scene.now_us, scene.checks.leaders(), timeout_us);
-        // In a calm run, stop a node only if no node lags: the leader may need all remaining nodes to commit without a pause.
+        // A run with `profile.calm` stops a node only if no node lags behind. The leader may need all remaining nodes to commit without a pause.
         let committed = scene.checks.committed().0;
         let lags = scene.network.is_limited()
             || members.keys().any(|node| scene.checks.applied(*node).0 + CALM_LAG_MAX < committed);
@@ -399,8 +402,9 @@ impl Faults {
         scene.nodes.len() > 1
     }
 
-    /// Delays all messages to the leader, so that it receives outdated responses. One of two cases follows. In the first, the leader's outgoing links
-    /// are cut and a node starts an election. In the second, several nodes start elections, and the old leader starts the last.
+    /// Delays all messages to the leader, so that it receives outdated responses. Then one of two things happens, chosen at random:
+    /// - The leader's outgoing links are cut, and a random node starts an election.
+    /// - Random nodes start several elections. After that, the old leader starts an election too.
     fn make_answers_late(&mut self, scene: &mut Scene, anyone: NodeId, leader: NodeId) {
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
         let comes_back = self.rng.chance(500);
@@ -534,8 +538,9 @@ impl Faults {
         node: NodeId,
     ) -> bool {
         let early = scene.now_us < scene.profile.faults.damage_from_us;
-        // Damage must stay limited to a minority of the voters, which `may_damage` cannot ensure after a membership change.
-        // Damage during a repair is skipped too, because the repair needs the copies on the other nodes.
+        // Do not damage a disk in these two cases:
+        // - After a membership change: `may_damage` can then no longer ensure that only a minority of the voters is damaged.
+        // - While a node repairs its data: the repair needs the copies on the other nodes.
         let repairing = members.values().any(|member| member.store() == Store::Repairing);
         if class.damages() && (early || repairing || scene.members_change || !may_damage(members, node)) {
             return false;

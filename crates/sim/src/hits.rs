@@ -47,7 +47,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
     (Fault::SyncLie, "disk: write lost"),
 ];
 
-/// The counter names of the effects that faults must cause at least once over many runs.
+/// The names of coverage counters. Each counts one consequence of faults, and must be hit at least once over many runs.
 const CONSEQUENCES: [&str; 77] = [
     "two processes of one node",
     "older of two processes stopped",

@@ -16,13 +16,16 @@ pub(crate) struct Host {
     guest: Option<Guest>,
 }
 
-/// A command or reply of the built-in state machine (the ledger), together with that of the user's state machine (the guest).
+/// A pair of commands or a pair of replies: one of the built-in state machine (`own`), and optionally one of the user's state machine (`guest`). The
+/// encoding is:
 ///
 /// ```text
-/// ┌────────────┬──────────────┬─────────────┬──────────────┐
-/// │ MARK (u64) │ length (u64) │ the guest's │ the ledger's       │   only the last part without a guest
-/// └────────────┴──────────────┴─────────────┴──────────────┘
+/// ┌────────────┬───────────────────────┬───────┬─────┐
+/// │ MARK (u64) │ length of guest (u64) │ guest │ own │
+/// └────────────┴───────────────────────┴───────┴─────┘
 /// ```
+///
+/// If `guest` is `None`, only `own` is encoded.
 #[derive(Debug)]
 pub(crate) struct Carried<T: Codec> {
     /// The command or reply of the built-in state machine.
@@ -123,5 +126,6 @@ impl<T: Codec> Codec for Carried<T> {
     }
 }
 
-/// The prefix of a part for the user's state machine. A `Ledger` command or reply begins with a client id or a term, never with this value.
+/// An encoded `Carried` begins with this value if it includes a command or reply of the user's state machine. Otherwise it begins with a client id or
+/// a term, which never has this value.
 const MARK: u64 = u64::MAX;

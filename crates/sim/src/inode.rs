@@ -21,7 +21,7 @@ pub(crate) struct Inode {
 /// A change of a file that is not durable yet.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// Bytes were written.
+    /// A write of `bytes` to the file at `offset`.
     Write {
         /// The offset of the write in the file.
         offset: usize,
@@ -211,7 +211,7 @@ impl Contents {
         }
     }
 
-    /// Undoes the last change, with the data that it replaced.
+    /// Undoes the last change to the file: restores the old bytes and the old length from `replaced`.
     fn undo(&mut self, replaced: &Replaced) {
         let Replaced { offset, bytes, kept, len } = replaced;
         self.bytes.resize(*kept, 0);

@@ -15,7 +15,7 @@ pub struct Knob {
 }
 
 impl Knob {
-    /// The knob of this name.
+    /// Finds the setting that is called `name` in the option `--knobs`. Returns `None` for an unknown name.
     pub fn named(name: &str) -> Option<Knob> {
         KNOBS.into_iter().find(|knob| knob.name == name)
     }

@@ -264,7 +264,8 @@ fn client(source: &mut dyn io::Read) -> io::Result<u32> {
 }
 
 impl Append {
-    /// The command as text for the trace, such as `append c1:4`, followed by the command for the declared machine.
+    /// Describes this append for the trace, for example `append c1:4`. If the append also carries a command for a declared machine, the text includes
+    /// that command.
     pub fn in_words(&self) -> String {
         let value = match self.client {
             SHARED => format!("append c{}:{} to the shared list", self.value >> 32, self.value & 0xffff_ffff),

@@ -14,7 +14,7 @@ use crate::scene::Scene;
 pub(crate) fn level_max(life: Life, profile: &Profile) -> Level {
     let drawn = hash_word(hash_word(HASH_START, profile.upgrade), life.node.get());
     let after = |old_lives| if profile.upgrade > 0 && life.number <= old_lives { 1 } else { 2 };
-    // The engine and the state machine are upgraded at different times in some runs.
+    // In some runs, Quorate itself (`engine`) and the state machine (`machine`) are upgraded at different restarts.
     Level { engine: after(drawn / 4 % 4), machine: after(drawn % 4) }
 }
 

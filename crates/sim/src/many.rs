@@ -119,7 +119,7 @@ fn tell_speed(sum: &Report, which: &str, millis: u64) {
 /// processor time measures the simulator's speed better than elapsed time.
 fn processor_millis() -> Option<u64> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
-    // The name of the program may contain blanks; it ends with the last parenthesis.
+    // In `/proc/self/stat`, the program name is in parentheses and may contain spaces. So split the fields only after the last `)`.
     let fields = text.rsplit_once(") ")?.1.split_whitespace();
     let ticks: u64 = fields.skip(USER_TIME_FIELD).take(2).map_while(|field| field.parse::<u64>().ok()).sum();
     Some(ticks * TICK_MILLIS)

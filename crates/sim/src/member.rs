@@ -1,4 +1,4 @@
-//! One node from outside: its disk, its clocks, and whether it runs. The state that is lost in a crash is in `running.rs`.
+//! The parts of a simulated node that outlive a crash: its disk, its clocks, and whether it is running. The state that is lost in a crash is in `running.rs`.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ pub(crate) mod two_processes;
 /// A message as it comes off the wire.
 #[derive(Debug)]
 pub struct Frame {
-    /// The sender.
+    /// The node that sent the message.
     pub from: NodeId,
     /// The kind of the frame.
     pub kind: u8,
@@ -92,7 +92,7 @@ pub enum Store {
 #[derive(Debug)]
 struct DiskCopy {
     disk: SimDisk,
-    /// The highest start number that a peer had seen when the copy was made.
+    /// The node's highest start number (its count of starts) that a peer had seen when this disk was copied.
     start_shown: u64,
 }
 

@@ -130,9 +130,9 @@ pub const MESSAGE_KINDS: [MessageKind; 6] = [
 /// A message as the network sees it.
 #[derive(Copy, Clone, Debug)]
 pub struct Parcel {
-    /// The sender.
+    /// The node that sends the message.
     pub from: NodeId,
-    /// The receiver.
+    /// The node to which the message is sent.
     pub to: NodeId,
     /// The kind of the message.
     pub kind: MessageKind,
@@ -161,7 +161,7 @@ impl Arrivals {
 pub struct Network {
     options: NetworkOptions,
     rng: Rng,
-    /// The directed links that carry nothing.
+    /// The links that are cut, as (sender, receiver). The network drops all messages on them.
     cut: BTreeSet<(NodeId, NodeId)>,
     /// When the last message of an ordered link arrives.
     arrived_last: BTreeMap<(NodeId, NodeId), u64>,
@@ -172,7 +172,7 @@ pub struct Network {
     /// Detects messages from before a sender's restart. For each link: the start number of the sending process, and the send time
     /// of the first message that arrived from that process.
     heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
-    /// The kind of message that does not pass.
+    /// If set, the network drops all messages of this kind.
     filter: Option<MessageKind>,
     /// If set, all messages above this size in bytes are dropped.
     len_max: Option<usize>,
@@ -202,7 +202,7 @@ impl Network {
         }
     }
 
-    /// When a message that is sent now arrives: not at all, once, or twice.
+    /// Decides whether a message that is sent now is lost, delivered once, or delivered twice. Returns the arrival times.
     pub fn judge(&mut self, now_us: u64, parcel: Parcel) -> Arrivals {
         let Parcel { from, to, kind, len } = parcel;
         assert!(from != to, "a node does not send to itself over the network");
@@ -331,7 +331,7 @@ impl Network {
         self.len_max_of = Some((from, len_max));
     }
 
-    /// No message to `to` with a body above `len_max` bytes passes any more.
+    /// Makes the network drop each message to the node `to` if its body is larger than `len_max` bytes.
     pub fn limit_len_to(&mut self, to: NodeId, len_max: usize) {
         self.len_max_to = Some((to, len_max));
     }

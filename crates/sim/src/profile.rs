@@ -23,7 +23,7 @@ pub struct Profile {
     pub healing_us_max: u64,
     /// How many operations each client begins at most.
     pub operations_max: u64,
-    /// The limits of the parts under test.
+    /// The size and time limits of the code under test, such as the election timeout.
     pub limits: Limits,
     /// The election priority of each initial member, in the order of the ids. Nodes without a value have the highest priority.
     pub priorities: Vec<u8>,
@@ -100,15 +100,15 @@ pub struct Faults {
     pub weights: Vec<u64>,
     /// Messages lost, of 1,000.
     pub loss_per_mille: u64,
-    /// Messages repeated, of 1,000.
+    /// The probability that the network duplicates a message, in thousandths.
     pub repeat_per_mille: u64,
-    /// Messages that take a hundred times as long, of 1,000.
+    /// The probability, in thousandths, that a message takes 100 times its normal delay to arrive.
     pub straggle_per_mille: u64,
     /// Whether messages of one link may overtake each other.
     pub reorder: bool,
     /// Mean delay of a message, in microseconds.
     pub delay_mean_us: u64,
-    /// Crashes right between write and sync, of 1,000 syncs.
+    /// The probability, in thousandths, that a node loses power after a write and before its sync.
     pub crash_before_sync_per_mille: u64,
     /// The maximum deviation of a clock's rate from true time, in thousandths.
     pub clock_rate_per_mille: u64,
@@ -120,7 +120,7 @@ pub struct Faults {
 }
 
 impl Profile {
-    /// The profile of this seed.
+    /// Chooses the settings of a run at random. The same `seed` always gives the same settings.
     pub fn draw(seed: u64) -> Profile {
         let mut rng = Rng::stream(seed, "profile");
         let nodes = [1, 2, 3, 3, 3, 4, 5, 5];
@@ -243,10 +243,10 @@ impl Profile {
     }
 }
 
-/// A property that a random profile may have: its name, and a function that tests for it.
+/// A property that the randomly chosen settings of a run may have: its name, and a function that tests for it.
 type Drawn = (&'static str, fn(&Profile) -> bool);
 
-/// The properties that a random profile may have. Each must occur at least once over many runs.
+/// The properties that the randomly chosen settings of a run may have. Each property must occur at least once over many runs.
 pub const DRAWN: [Drawn; 43] = [
     ("calm", |profile| profile.calm),
     ("cluster of 1", |profile| profile.nodes == 1),
@@ -423,8 +423,8 @@ impl Faults {
         self
     }
 
-    /// Enables membership changes in most runs, and extra disk damage in the other runs. The extra damage makes up for the runs
-    /// with membership changes, in which the simulator damages no disk after the first change.
+    /// Enables membership changes in most runs. The simulator damages no disk after a membership change. To keep disk damage well tested, this
+    /// function enables extra damage in the runs without membership changes.
     fn with_members_or_damage(mut self, rng: &mut Rng) -> Faults {
         let mut changes = false;
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
@@ -461,7 +461,8 @@ const CALM_PER_MILLE: u64 = 100;
 /// The mean duration of a sync in a calm run, in microseconds: long enough that entries wait for their commit most of the time.
 const CALM_SYNC_US: u64 = 3_000;
 
-/// The mean pause of a client in a calm run with high load, in microseconds. `BUSY_US` is the length of such a run.
+/// Some runs with `Profile::calm` (follower outages are the only fault) have high load. In those runs, `BUSY_PAUSE_US` is the mean pause of a client,
+/// and `BUSY_US` is the length of the run. Both are in microseconds.
 const BUSY_PAUSE_US: u64 = 500;
 const BUSY_US: u64 = 12 * SECOND_US;
 
@@ -494,7 +495,7 @@ const TURN_DELAY_US_LONG: u64 = 2_000;
 /// The default number of entries after which a snapshot is due. It is so high that only the limit in bytes triggers snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1_000_000;
 
-/// The short time for which a client waits for an answer.
+/// The client timeout in the runs that test early retries, in microseconds. Other runs use one second.
 const TIMEOUT_US_SHORT: u64 = 20_000;
 
 /// The sizes of a segment: from the smallest that a log accepts to a size that few runs fill.
@@ -564,9 +565,9 @@ fn draw_tables(rng: &mut Rng) -> SessionLimits {
 const KEYS_FEW_MAX: usize = 100;
 /// The upper bound for a small table of sessions. A run has up to eight clients.
 const SESSIONS_FEW_MAX: usize = 12;
-/// The upper bound for a small limit on the bytes of stored replies.
+/// Some runs allow only a few bytes of stored replies. They choose `sessions_bytes_max` at random below this value.
 const REPLIES_BYTES_FEW_MAX: usize = 2_000;
-/// The upper bound for a small limit on the stored replies of one session.
+/// Some runs allow only a few stored replies in each session. They choose `session_replies_len_max` at random below this value.
 const REPLIES_FEW_MAX: u64 = 6;
 
 /// Returns `small` in a third of the runs, and `ordinary` otherwise.

@@ -82,7 +82,8 @@ impl Queue {
         Some(next)
     }
 
-    /// Advances the ring to begin at `slot`, and moves the events that it now covers from the heap into the ring.
+    /// Advances the queue's ring buffer of near events, so that it begins at the time slot `slot`. Events that now fall in its time range move there
+    /// from the heap `later`.
     fn begin_at(&mut self, slot: u64) {
         self.first = slot;
         while let Some(Reverse(next)) = self.later.peek()
@@ -100,7 +101,7 @@ impl Queue {
         self.filled[place / 64] |= 1 << (place % 64);
     }
 
-    /// The position in the ring of the earliest non-empty slot.
+    /// The position in `self.ring` of the earliest time slot that holds an event.
     fn nearest(&self) -> Option<usize> {
         let begin = place_in_ring(self.first);
         let (word, bit) = (begin / 64, begin % 64);
@@ -120,7 +121,7 @@ fn place_in_ring(slot: u64) -> usize {
     usize::try_from(slot % SLOTS).expect("a ring is small")
 }
 
-/// How many slots the ring has.
+/// The number of time slots in the ring buffer of the event queue.
 const SLOTS: u64 = 256;
 /// The number of 64-bit words in the bitmap of non-empty slots.
 const WORDS: usize = 4;

@@ -40,7 +40,8 @@ impl Recipe {
         Recipe { seed, ..Recipe::default() }
     }
 
-    /// Consumes one recipe option and its value from the front of `words`. Returns false if the first word is not a recipe option.
+    /// Consumes one command-line option of a run, such as `--seed`, and its value from the front of `words`. Returns false if the first word is not
+    /// such an option.
     ///
     /// # Errors
     /// When the value of the option is missing or invalid.
@@ -91,7 +92,7 @@ impl Recipe {
         if empty { Err(wrong()) } else { Ok(true) }
     }
 
-    /// Parses a recipe in the format of its [`Display`](fmt::Display) output.
+    /// Parses the command-line options of a run, in the format that [`Display`](fmt::Display) writes.
     ///
     /// # Errors
     /// When an option is unknown or invalid, or `--seed` is missing.
@@ -128,7 +129,7 @@ impl Recipe {
         KNOBS.into_iter().filter(|knob| knob.is_turned(&profile)).map(|knob| knob.name).collect()
     }
 
-    /// Builds the simulation for this recipe, ready to run.
+    /// Builds the simulation with this seed and these options, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
         let world = World::with_profile(self.seed, self.profile(), trace).with_drill(self.drill);
         match &self.only {

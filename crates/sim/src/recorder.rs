@@ -69,7 +69,8 @@ impl Recorder {
         }
     }
 
-    /// Adds a final read of every list, and checks that the history is linearizable. Returns `false` if the search reached its step limit.
+    /// Checks that the history of client operations is linearizable. First adds to the history a final read of each list to which the clients append.
+    /// Returns `false` if the check reached its step limit without a result.
     ///
     /// # Errors
     /// When the history is not linearizable.
@@ -86,8 +87,8 @@ fn process(client: ClientId) -> u64 {
     u64::from(client.0) * 2
 }
 
-/// The process id under which the history records a client's commands to declared machines. Such a command is sent together with
-/// an append, and a process may have only one open operation, so the client needs this second id.
+/// A client's second process id in the history, used for its commands to declared machines. One request can hold both such a command and a list
+/// append. The history allows only one open operation for each process id, so the client needs two ids.
 fn machine_process(client: ClientId) -> u64 {
     u64::from(client.0) * 2 + 1
 }

@@ -6,7 +6,7 @@ use quorate_core::types::Index;
 use quorate_replica::effect;
 use quorate_replica::request::CommandEnvelope;
 
-/// The number of a client, from 1, or [`SCOUTS`].
+/// The number of a client, from 1. The special value [`SCOUTS`] marks the test requests of the fault injector.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientId(pub u32);
 
@@ -16,7 +16,7 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// An operation of a client. All repetitions of its request have the same name.
+/// Identifies one operation of a client. All retries of the operation carry the same `RequestName`.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct RequestName {
     /// The client that sends the operation.
@@ -71,7 +71,7 @@ pub enum ResponseKind {
     },
 }
 
-/// The client id of the requests that faults send (`scouts.rs`), and the number of the list to which they append.
+/// The client id of the test reads and writes that the fault injector sends (`scouts.rs`). It is also the number of the list to which these writes append.
 pub const SCOUTS: ClientId = ClientId(u32::MAX);
 
 /// The time that a request takes to a node, and a response to a client, in microseconds.

@@ -4,12 +4,12 @@
 /// A generator of pseudo-random numbers (xoshiro256**, Blackman and Vigna 2018).
 #[derive(Clone, Debug)]
 pub struct Rng {
-    /// Invariant: never all zero, or every further number would be zero.
+    /// The generator's state. Invariant: the four words are never all zero. Otherwise the generator would return only zeros.
     state: [u64; 4],
 }
 
 impl Rng {
-    /// The generator of this seed.
+    /// Creates a pseudo-random number generator that is seeded with `seed`.
     pub fn new(seed: u64) -> Rng {
         let mut spread = seed;
         let state = [(); 4].map(|()| split_mix(&mut spread));
@@ -23,7 +23,7 @@ impl Rng {
         Rng::new(hash_bytes(hash_word(HASH_START, seed), name.as_bytes()))
     }
 
-    /// The next 64 bits.
+    /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = &mut self.state;
         let result = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);

@@ -103,7 +103,7 @@ pub(crate) struct SnapshotWork {
     pub(crate) incoming: Option<Incoming<SimDisk>>,
 }
 
-/// Whether the node stops after a piece of work, and why.
+/// Whether a simulated node stops after an action, such as a turn or a disk operation, and why.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Stopped {
     /// The node keeps running.
@@ -521,7 +521,7 @@ impl Running {
         Stopped::No
     }
 
-    /// Reads the planned entries from the log and gives them to the replica.
+    /// Reads the log entries that `plan` lists from the disk, and gives them to the replica.
     pub(crate) fn read_back(&mut self, scene: &mut Scene, purpose: FetchPurpose, plan: &ReadPlan) -> Stopped {
         match plan.read(&self.disk) {
             Ok(entries) => {

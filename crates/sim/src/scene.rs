@@ -33,7 +33,7 @@ pub struct Scene {
     pub members_change: bool,
     /// The simulated network between the nodes.
     pub network: Network,
-    /// The nodes of which two processes run.
+    /// The nodes that run twice: one process on the original disk, and a second process on a copy.
     pub(crate) doubles: Doubles,
     /// The safety and liveness checks, with their history.
     pub checks: Checks,
@@ -188,7 +188,7 @@ impl Scene {
         }
     }
 
-    /// Adds a line to the trace, and draws it across all nodes.
+    /// Adds a line to the trace. Also adds the text to the trace's sequence diagram, where the text spans all nodes.
     pub fn announce(&mut self, who: &str, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
             let (text, now_us) = (text(), self.now_us);

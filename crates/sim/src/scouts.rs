@@ -15,7 +15,7 @@ use crate::member::Member;
 use crate::request::{Request, RequestKind, RequestName, Response, ResponseKind, SCOUTS};
 use crate::scene::Scene;
 
-/// Sends the probing reads and writes of faults, and checks their answers.
+/// Sends test reads and writes to the nodes during a fault, and checks the answers.
 #[derive(Debug, Default)]
 pub(crate) struct Scouts {
     /// The number of requests sent so far.

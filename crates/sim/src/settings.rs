@@ -1,4 +1,5 @@
-//! How a simulated node is configured: the product's own defaults, except for the limits that the run's profile draws.
+//! The settings of a simulated node. Most are the production defaults. The others are fixed for the simulator, or chosen at random for each run (see
+//! `Profile`).
 
 use quorate_core::config::Config;
 use quorate_replica::config::ReplicaConfig;

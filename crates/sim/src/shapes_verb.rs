@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use quorate_sim::world::shapes::{SHAPES, TIMEOUTS_MAX};
 
-/// Measures `seeds` runs of each shape, from seed `from` on, and prints the percentiles.
+/// Measures how long the cluster is unavailable in each kind of partial network partition, and prints the percentiles of that time. Each kind is run
+/// with `seeds` seeds, starting at seed `from`.
 pub(crate) fn run(from: u64, seeds: u64) -> ExitCode {
     println!(
         "from the cut to the first commit of something new, in longest election timeouts; {seeds} seeds from {from} on"

@@ -16,7 +16,7 @@ pub struct Failure {
     pub clients: u32,
     /// The number of operations that the busiest client began.
     pub operations: u64,
-    /// The numbers of the injected faults.
+    /// The ids of the injected faults. The faults of a run are numbered from 1.
     pub faults: Vec<u64>,
     /// The names of the settings (`knobs.rs`) that differ from their defaults.
     pub knobs: Vec<&'static str>,
@@ -85,7 +85,8 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
         true
     }
 
-    /// Tries to end the fault phase right after the failure. Does nothing if the failure comes after the fault phase.
+    /// Tries to shorten the run: stops injecting faults right after the time at which the rule was broken. Does nothing if fault injection already
+    /// ends by then.
     fn cut(&mut self) {
         let end_us = self.best.failure.at_us + 1;
         if end_us < self.best.failure.until_us {
@@ -112,7 +113,7 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
     fn faults(&mut self) {
         let all = self.best.failure.faults.clone();
         let everything: BTreeSet<u64> = all.iter().copied().collect();
-        // First drop the faults that would come after the failure.
+        // Keep only the faults that were injected before the run failed. Then try to remove some of those too.
         self.try_with(|recipe| recipe.only = Some(everything));
         fewer(all, |left| self.try_with(|recipe| recipe.only = Some(left.iter().copied().collect())));
     }

@@ -23,7 +23,8 @@ pub(crate) fn in_order<T: Send, B>(
             let sender = sender.clone();
             scope.spawn(|| {
                 let sender = sender;
-                // Check `is_over` before taking a run number. Results are consumed in order, so a skipped number would block all later results.
+                // Check `is_over` before taking a number from `next`, not after. Results are consumed in the order of these numbers. If a thread took
+                // a number and did not run it, no later result would be consumed.
                 while !is_over() {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     // The channel is closed when an earlier run has failed.

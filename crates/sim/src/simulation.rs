@@ -77,7 +77,7 @@ pub struct Failure {
     pub story: String,
     /// Whether the same seed ended in the same way when it was run once more.
     pub repeats: bool,
-    /// 10: a panic, 11: a safety rule was broken, 12: no progress; as for the simulator's own subcommands.
+    /// The process exit code for this failure: 10 for a panic, 11 for a broken safety rule, 12 for no progress. The simulator's subcommands use the same codes.
     pub exit_code: u8,
 }
 

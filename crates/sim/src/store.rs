@@ -89,7 +89,7 @@ pub(crate) fn ids_of(stored: &Stored) -> Vec<EntryId> {
     ids
 }
 
-/// The snapshot settings for golden scripts, with small pieces.
+/// The snapshot settings for the scripted protocol tests in `golden`. They split a snapshot into very small pieces.
 pub(crate) const SNAPSHOTS: SnapshotOptions =
     SnapshotOptions { cluster: CLUSTER, group: GroupId(0), piece_bytes: 64, level_max: Level::MAX };
 

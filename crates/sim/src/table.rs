@@ -32,7 +32,7 @@ impl Table {
         }
     }
 
-    /// Adds a run.
+    /// Adds the statistics and coverage counters of one simulation run to the totals.
     pub(crate) fn add(&mut self, report: &Report) {
         self.sum.add(report);
         for (name, count) in &report.counters {
@@ -46,7 +46,7 @@ impl Table {
         hits::expected().into_iter().filter(|name| !hit(name)).collect()
     }
 
-    /// Prints the table, with the expected events first.
+    /// Prints one row for each coverage counter. The counters that must be hit at least once come first.
     pub(crate) fn print(&self) {
         println!("{:>12} {:>8}  must be hit", "times", "runs");
         let expected = hits::expected();

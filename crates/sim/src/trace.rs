@@ -1,5 +1,5 @@
-//! The run as text, one line for each event, in the one-line form that `quorate status` and the golden scripts use; and the
-//! fingerprint of that text, by which two runs of one seed are compared.
+//! The trace of a simulation run: a text with one line for each event. The trace also has a fingerprint, a hash of all its lines. Two runs with the
+//! same seed are compared by their fingerprints.
 
 use crate::diagram::Diagram;
 use crate::rng::{HASH_START, hash_bytes};
@@ -7,9 +7,9 @@ use crate::rng::{HASH_START, hash_bytes};
 /// Whether trace lines are skipped, only hashed, or also kept.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum TraceMode {
-    /// No line is made: the fastest.
+    /// Tracing is off. The simulation runs fastest in this mode.
     Off,
-    /// Each line goes into the fingerprint only.
+    /// Each trace line is added to the hash of the trace (the fingerprint), and is then discarded.
     Fingerprint,
     /// Each line goes into the fingerprint and is kept.
     Keep,

@@ -36,7 +36,7 @@ pub struct Client {
     attempts: u32,
     /// When the open operation was first sent, in microseconds.
     began_us: u64,
-    /// How many copies of the open operation were sent, and how many were answered with "not accepted".
+    /// Two counts for the client's current operation: the requests sent, and the requests answered with "not accepted".
     copies: (u64, u64),
     /// The sequence of the next request in the session; 0 while the session is not open.
     sequence: u64,
@@ -165,7 +165,7 @@ impl Client {
         self.doing == Doing::Resting && self.operation_final.is_some_and(|last| self.operation >= last)
     }
 
-    /// The alarm rings: begins the next operation, or repeats the open one.
+    /// Called when the client's timer fires. The client begins its next operation, or retries its unanswered operation.
     pub fn on_wake(&mut self, scene: &mut Scene, alarm: u64) {
         if alarm != self.alarm || self.is_done() {
             return;
@@ -260,8 +260,8 @@ impl Client {
         Append { client: self.id.0, value: self.value_last, command }
     }
 
-    /// Builds the next append to the list that all clients share. It usually carries a random, often invalid event for their
-    /// shared `lifecycle` instance.
+    /// Builds the next write that appends a value to the list that all clients share. The write also carries a command for a declared machine.
+    /// Usually that is a random, often invalid event for a shared instance of the machine `lifecycle`.
     fn next_shared(&mut self, scene: &Scene) -> Append {
         self.shared_len += 1;
         let value = u64::from(self.id.0) << 32 | self.shared_len;
@@ -321,7 +321,7 @@ impl Client {
         })
     }
 
-    /// Sends the open operation to some node, now and then to two at once.
+    /// Sends the client's current operation to a random node. In 5% of the calls, also sends a duplicate request.
     fn attempt(&mut self, scene: &mut Scene) {
         let kind = match &self.doing {
             Doing::Resting => return,
@@ -476,8 +476,9 @@ impl Client {
         self.rest(scene);
     }
 
-    /// Handles the response that the cluster no longer knows the outcome of a write. After a write to its own list, the client
-    /// reads the list to find out. A client without a session waits first, because a delayed attempt may still be applied.
+    /// Called when the cluster answers that it has forgotten the outcome of a write. If the write appends to a list that only this client writes, the
+    /// client then reads that list to learn the outcome. A client without a session waits before this read, because a delayed copy of the write may
+    /// still be applied.
     fn on_forgotten(&mut self, scene: &mut Scene) {
         let Doing::Proposing(envelope) = &self.doing else { unreachable!("only writes are forgotten") };
         let (is_key, own) = (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));

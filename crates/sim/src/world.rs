@@ -147,7 +147,7 @@ impl World {
         self
     }
 
-    /// The numbers of the faults that were injected so far.
+    /// The ids of the faults that were injected so far. The faults of a run are numbered from 1.
     pub fn faults_struck(&self) -> Vec<u64> {
         self.faults.struck()
     }
@@ -399,7 +399,7 @@ impl World {
             && self.members.values().any(Member::leads)
     }
 
-    /// The healed nodes that are members of the cluster, except those that the simulator has since shut down permanently.
+    /// The cluster members that the simulator made healthy when it stopped injecting faults. Excludes nodes that it has since shut down permanently.
     fn core_members(&self) -> Vec<NodeId> {
         let members = self.scene.checks.members();
         let runs = |node: &NodeId| members.contains(node) && !self.members[node].is_retired();

@@ -13,7 +13,7 @@ use tokio_rustls::TlsStream;
 pub enum Stream {
     /// Without encryption.
     Plain(TcpStream),
-    /// With TLS.
+    /// A TCP connection that is encrypted with TLS.
     Tls(Box<TlsStream<TcpStream>>),
 }
 

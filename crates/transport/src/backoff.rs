@@ -22,7 +22,7 @@ impl ReconnectPauses {
         ReconnectPauses { first_ms, max_ms, failures: 0, state: state.max(1) }
     }
 
-    /// The pause after one more failure.
+    /// Counts a failed connection attempt, and returns the time to wait before the next attempt.
     pub(crate) fn next_wait(&mut self) -> Duration {
         let factor = 1u64.checked_shl(self.failures.min(63)).unwrap_or(u64::MAX);
         let bound_ms = self.first_ms.saturating_mul(factor).min(self.max_ms);
@@ -64,7 +64,7 @@ mod tests {
         assert!(backoff.next_wait().as_millis() <= 10, "after a success the first bound holds again");
     }
 
-    /// Two links with different seeds have different pauses.
+    /// Two links with different random seeds wait for different times before they reconnect.
     #[test]
     fn seeds_spread_the_waits() {
         let waits = |seed| {

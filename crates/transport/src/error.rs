@@ -25,7 +25,7 @@ pub enum FrameError {
     /// The header does not match its check value.
     #[error("the frame's header is corrupt (its check is {found:#06x}, computed {computed:#06x})")]
     HeaderCorrupt {
-        /// The check value in the header.
+        /// The checksum that is stored in the header of the received frame.
         found: u16,
         /// The check value of the header's bytes.
         computed: u16,
@@ -103,7 +103,7 @@ pub enum RefusalCode {
     NoCommonVersion,
     /// The caller belongs to another cluster.
     WrongCluster,
-    /// The caller belongs to another group.
+    /// The connecting node belongs to another Raft group (`GroupId`) of the cluster.
     WrongGroup,
     /// The caller wanted to reach a different node, or has the same id as the called node.
     WrongNode,
@@ -141,7 +141,7 @@ impl fmt::Display for RefusalCode {
 /// The answer that refuses a handshake: the reason, and advice for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// The reason as a code.
+    /// Why the handshake was refused, as a code.
     pub code: RefusalCode,
     /// The reason and what to do, as text.
     pub text: String,
@@ -166,7 +166,7 @@ pub enum LinkError {
     Timeout {
         /// The operation that took too long.
         doing: &'static str,
-        /// The limit in milliseconds.
+        /// The timeout that was exceeded, in milliseconds.
         after_ms: u64,
     },
     /// The certificate of the other side is no longer valid.

@@ -19,7 +19,7 @@ use crate::endpoint::{Identity, Shown};
 use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode};
 use crate::frame::WIRE_VERSION_MIN;
 
-/// The message of the caller, with its identity and the node that it wants to reach.
+/// The first message of a handshake. The node that opens the connection (the caller) sends its own identity and the id of the node that it wants to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hello {
     /// The oldest version of the wire format that the caller speaks.
@@ -53,7 +53,7 @@ pub struct Welcome {
     pub version: u16,
     /// The called node.
     pub node: NodeId,
-    /// The ids of the called node's data folder and of its current run.
+    /// The incarnation (the id of the data folder) and the `StartId` of the node that accepts the connection.
     pub shown: Shown,
 }
 
@@ -295,7 +295,7 @@ pub(crate) async fn read_message<T>(
     }
 }
 
-/// The newest version within both ranges.
+/// The newest version of the wire format that is in both `one` and `other`.
 fn newest_common_version(one: &RangeInclusive<u16>, other: &RangeInclusive<u16>) -> Option<u16> {
     let newest = *one.end().min(other.end());
     (one.contains(&newest) && other.contains(&newest)).then_some(newest)

@@ -343,8 +343,8 @@ where
             error = receive => error,
             error = told => error,
         };
-        // To keep a peer's frames in order, each connection waits for the end of its direct predecessor only. So this task must not end before its
-        // own predecessor has ended.
+        // Do not end this task before the peer's previous connection has ended. The peer's next connection waits only for this task. If this task
+        // ended early, the next connection could deliver frames while the previous connection still delivers older frames.
         drop(stream);
         if let Some(older) = older {
             older.cancelled().await;
@@ -514,11 +514,13 @@ impl ListenerState {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).handshakes.remove(&number);
     }
 
-    /// Registers an accepted connection, and closes the previous connection of the same peer and lane, which the peer no longer uses. Also closes the
-    /// oldest connection if a connection limit is exceeded. Returns a `CancellationToken` that is cancelled once the previous connection has ended.
+    /// Registers an accepted connection. A peer uses only one connection for each purpose (`Lane`), so the peer's previous connection for that
+    /// purpose is closed. If there are too many connections, the oldest connection is closed too.
+    ///
+    /// Returns a token that is cancelled when the peer's previous connection has ended, or `None` if there is no previous connection.
     ///
     /// # Errors
-    /// If the peer already has a newer connection, whose handshake was faster.
+    /// If a newer connection of the same peer and purpose has finished its handshake first.
     fn register(
         &self,
         peer: NodeId,

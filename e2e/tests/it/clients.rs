@@ -37,7 +37,7 @@ fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients").join(name)
 }
 
-/// The client of one language.
+/// The client library under test: the Rust client in this process, or the Python or TypeScript client in a child process.
 enum Driver {
     Rust(quorate_client::Client, Option<Watch>),
     Other(Child, ChildStdin, BufReader<ChildStdout>),

@@ -14,7 +14,8 @@ const SOME: usize = 50;
 /// How long the leader stays down: several election timeouts, so that an unsafe election could happen. A correct cluster passes for any value.
 const WITHOUT_LEADER: Duration = Duration::from_secs(3);
 
-/// Q01: the last writes are on the leader and on the restored node only. If the restored node voted, the third node could lead without them.
+/// Q01: only the leader and one follower store the latest writes. That follower then restarts on an older copy of its data folder, and the leader
+/// stops. The follower must not vote: its vote could elect the third node, which lacks those writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_of_a_data_folder_costs_no_acknowledged_write() {
     let folders = tempfile::tempdir().expect("there is a folder for temporary files");

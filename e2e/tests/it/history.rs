@@ -38,7 +38,7 @@ pub(crate) struct Record {
     /// The instance ids. The linearizability check identifies an instance by its position in this list.
     ids: Vec<String>,
     numbers: BTreeMap<String, u64>,
-    /// The number of logical processes so far.
+    /// The number of `Process` values created so far. Each represents a caller that makes one call at a time.
     processes: u64,
 }
 

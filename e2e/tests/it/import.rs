@@ -6,7 +6,7 @@ use quorate_e2e::dev::Dev;
 use quorate_e2e::{Cluster, cli, data, quorate};
 use serde_json::Value;
 
-/// The expected result for the data file.
+/// The expected result of importing `incidents-sample.csv`, such as the numbers of committed and rejected rows.
 fn expected() -> Value {
     let text = std::fs::read_to_string(data("incidents-sample-expected.json")).expect("the expected figures");
     serde_json::from_str(&text).expect("they are JSON")

@@ -1,4 +1,4 @@
-//! Idempotency keys of real processes, with clocks that jump and clients that flood the cluster.
+//! Tests idempotency keys against real server processes, with clocks that jump and clients that flood the cluster.
 
 use std::time::{Duration, Instant};
 

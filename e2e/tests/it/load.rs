@@ -123,8 +123,8 @@ impl Told {
         self.lives.iter().map(|life| life.keys.len()).sum()
     }
 
-    /// Checks that the state of every node has exactly the acknowledged proposals, in order, and that the answers to all clients, with a last
-    /// read of each instance through each node, are linearizable. Returns the record.
+    /// Checks that the state of every node has exactly the acknowledged proposals, in order. Also reads each instance through each node. Then checks
+    /// that the history of all client calls, including these reads, is linearizable. Returns that history.
     pub(crate) async fn verify(&self, cluster: &Cluster) -> Record {
         let process = self.recorder.process();
         for node in cluster.members() {

@@ -69,7 +69,8 @@ enum Undo {
     Continue,
     Heal,
     Detach(Tracer),
-    /// The process may be about to end, so the test kills it and starts it again.
+    /// Undoes an injected fsync error: the test starts the node again. The node stops itself after such an error, but it may not have stopped yet. In
+    /// that case the test kills it first.
     Replace(Tracer),
     Nothing,
 }

@@ -1,6 +1,6 @@
 //! Random numbers with a seed. The seed decides the choices of a test, but not the behaviour of its processes.
 
-/// SplitMix64.
+/// A random number generator that uses the SplitMix64 algorithm.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {

@@ -91,7 +91,8 @@ pub(crate) struct Worker {
     /// A client that asks each endpoint at most once.
     hasty: Client,
     process: Process,
-    /// One logical process for each shared instance, because a list request is recorded as concurrent reads of all of them.
+    /// The history records a list request as concurrent reads, one for each shared instance. A `Process` can record only one call at a time, so each
+    /// shared instance needs its own `Process`.
     listed: Vec<Process>,
     shared: Arc<Shared>,
     random: Random,

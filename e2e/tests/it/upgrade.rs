@@ -1,5 +1,5 @@
-//! A rolling upgrade under load, from the program of the commit that `.ci/baseline` names. The CI script builds that
-//! program and names it in `E2E_BASELINE`.
+//! Tests a rolling upgrade under load, from an older binary to the current binary. The file `.ci/baseline` names the Git commit of the older binary.
+//! The CI script builds that binary and puts its path in `E2E_BASELINE`.
 
 use std::path::PathBuf;
 

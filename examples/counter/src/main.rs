@@ -1,4 +1,4 @@
-//! A durable counter in three terminals: `cargo run -p counter -- 1 5 127.0.0.1:7581,127.0.0.1:7582,127.0.0.1:7583`, then 2, then 3.
+//! A durable counter. Run `cargo run -p counter -- ID 5 127.0.0.1:7581,127.0.0.1:7582,127.0.0.1:7583` in three terminals, with ID = 1, 2 and 3.
 use quorate::{Bytes, Context, Json, Node, Proposal, RequestId, Snapshot, StateMachine};
 use std::{error::Error, io, time::Duration, time::UNIX_EPOCH};
 

@@ -9,7 +9,7 @@ use quorate::{Context, Node, Snapshot, StateMachine};
 struct Locks {
     /// Lock, owner, and end of the lease in milliseconds since 1970.
     held: BTreeMap<String, (String, u64)>,
-    /// The same leases in the order in which they end.
+    /// The end time and lock name of each lease in `held`, sorted by end time.
     ends: BTreeSet<(u64, String)>,
 }
 
@@ -28,7 +28,7 @@ impl Locks {
 }
 
 impl StateMachine for Locks {
-    /// `lock NAME OWNER MILLISECONDS`, also to renew a lease, or `unlock NAME OWNER`.
+    /// A command is a line of text. `lock NAME OWNER MILLISECONDS` takes a lock or renews its lease. `unlock NAME OWNER` releases the lock.
     type Command = String;
     type Reply = String;
 

@@ -22,7 +22,7 @@ fn any(waiting: &HashSet<u64>) -> Option<u64> {
     waiting.iter().next().copied()
 }
 
-/// The correction: the choice depends only on the state.
+/// The correct way to select a job: every node selects the waiting job with the lowest number.
 fn lowest(waiting: &HashSet<u64>) -> Option<u64> {
     waiting.iter().min().copied()
 }
@@ -55,8 +55,8 @@ impl StateMachine for Queue {
         }
     }
 
-    /// Pairs of numbers in sorted order, so that equal states have equal snapshots: 0 and a waiting job, or a worker
-    /// and its job.
+    /// Writes the state as pairs of numbers: `[0, job]` for a waiting job, and `[worker, job]` for a job that a worker has taken. The pairs are
+    /// sorted, so that equal states have equal snapshots.
     fn snapshot(&self, _level: u16) -> Snapshot {
         let working = self.working.iter().map(|(worker, job)| [*worker, *job]);
         let mut pairs: Vec<[u64; 2]> = self.waiting.iter().map(|job| [0, *job]).chain(working).collect();

@@ -2,7 +2,7 @@
 
 use crate::tidy::Finding;
 
-/// Lets one file break one rule.
+/// An exception that allows one file to break one rule of `cargo xtask tidy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exemption {
     /// The short name of the rule that the file may break.
@@ -13,7 +13,7 @@ pub struct Exemption {
     pub reason: &'static str,
 }
 
-/// All exemptions of this repository.
+/// All cases in which a file of this repository may break a rule of `cargo xtask tidy`.
 pub const EXEMPTIONS: &[Exemption] = &[
     Exemption {
         rule: "foreign",

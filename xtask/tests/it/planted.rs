@@ -338,7 +338,8 @@ fn planted_bugs_stand_once_are_tried_and_never_ship() {
     }
 }
 
-/// The hash in a format document ignores comments and layout, but not changes of the code. `hash --update` renews it.
+/// A document about a data format contains a hash of the source files that it describes. A change of the code makes the hash outdated, but a change
+/// of comments or layout does not. `hash --update` writes the new hash into the document.
 #[test]
 fn a_format_document_follows_its_code() {
     let folder = TempDir::new().expect("a temporary folder");

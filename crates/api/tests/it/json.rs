@@ -130,7 +130,7 @@ fn problems() {
     );
 }
 
-/// A client can read the problem of a newer server, although it does not know the code.
+/// A client can parse an error response from a newer server, even if the client does not know the error code.
 #[test]
 fn a_problem_code_of_a_newer_server_is_read_as_other() {
     let problem: Problem = serde_json::from_str(

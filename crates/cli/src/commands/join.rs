@@ -184,5 +184,5 @@ const NOTE_FILE: &str = "JOINING";
 /// How long to wait for this node to appear as a member if the answer to its join request was lost.
 /// It exceeds the leader's timeout for that request.
 const LOST_PATIENCE: Duration = Duration::from_secs(12);
-/// The interval between two requests for the members.
+/// The pause between two reads of the cluster's member list, while this node waits to appear in that list.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);

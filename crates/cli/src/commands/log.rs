@@ -141,7 +141,7 @@ impl From<&Totals> for TotalsJson {
 
 /// The data folder of a node. The user may also name the folder of the segments inside of it.
 fn data_folder(dir: &Path) -> Result<PathBuf, Failure> {
-    // Any one of the three files identifies a data folder, because a damaged folder may lack the others.
+    // A damaged data folder may lack some files, so any one of the files `NODE`, `LOG` and `PEERS` is enough to recognise a data folder.
     let is_data = |folder: &Path| [IDENTITY, "LOG", "PEERS"].iter().any(|name| folder.join(name).is_file());
     if is_data(dir) {
         return Ok(dir.to_owned());

@@ -16,7 +16,8 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::stderr::note;
 
-/// The JSON output without `--into`.
+/// The JSON report that `quorate recover` prints if `--into` is not given. It describes the data folders of the surviving nodes, and the writes that
+/// a recovery may lose.
 #[derive(Serialize)]
 struct SurveyJson {
     cluster: Option<String>,
@@ -109,7 +110,8 @@ pub(crate) fn show_cluster(
     Ok(Exit::Ok)
 }
 
-/// Shows the state of the folders and the next command.
+/// Prints the state of each surviving node's data folder. If these folders can still be recovered into a new cluster, also prints the
+/// `quorate recover` command for that.
 fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, Failure> {
     let refused = survey.check(None).err().map(|refusal| refusal.to_string());
     let best = survey.best();

@@ -34,7 +34,10 @@ struct Stage<'a> {
     actor: Option<String>,
 }
 
-/// Plays the steps and shows the instance after each. A rejected event changes nothing, and the next step follows. Ends with an error if there was a rejection.
+/// Simulates one instance of `definition` without a cluster. `steps` is the value of `--run`: a list of events and waiting times. Prints the state of
+/// the instance after each step.
+///
+/// A rejected event changes nothing, and the simulation continues. The function then returns an error at the end.
 pub(crate) fn rehearse(
     output: &mut Output,
     definition: &Definition,

@@ -17,7 +17,7 @@ use crate::waiting::{ask_all, no_answer, statuses};
 
 /// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The time before the first update.
+/// The longest time that `quorate top` pauses before it prints its first table.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum number of machines that `top` shows.
 const MACHINES_LEN: u32 = 10;
@@ -28,7 +28,7 @@ struct Sample {
     commit: u64,
 }
 
-/// `top`. With a JSON format it writes one status for each update.
+/// Runs `quorate top`, which prints the status of the cluster at regular intervals. With JSON output, each update is one JSON object.
 pub(crate) async fn top(output: &mut Output, common: &Common, arguments: &TopArgs) -> Result<Exit, Failure> {
     let (config, timeout) = (common.client()?, common.timeout(TIMEOUT)?);
     let client = Client::new(ClientConfig { call_timeout: Some(timeout), ..config.clone() })?;
@@ -89,7 +89,7 @@ fn rate(before: &mut Option<Sample>, status: &ClusterStatus) -> Option<u64> {
     u64::try_from(u128::from(commit.saturating_sub(earlier.commit)) * 1_000 / ms).ok()
 }
 
-/// The first line: the leader, the rate, and how long proposals take.
+/// Builds the summary line of `quorate top`: the leader, the committed entries per second (`rate`), and the latency of proposals.
 fn summary(status: &ClusterStatus, rate: Option<u64>) -> String {
     let leader = status.members.iter().find(|member| status.leader == Some(member.id));
     let mut parts = vec![match leader {

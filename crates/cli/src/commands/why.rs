@@ -20,7 +20,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// The result of `quorate why`: the problems of the cluster, and its status.
 #[derive(Serialize)]
 pub(crate) struct Diagnosis {
-    /// Whether there is no problem.
+    /// True if `quorate why` found no problem in the cluster.
     healthy: bool,
     /// The problems of the cluster, the most serious first.
     pub(crate) findings: Vec<Finding>,
@@ -47,7 +47,8 @@ impl Diagnosis {
     }
 }
 
-/// `why`. It asks every endpoint, because a node that is cut off from the others knows little.
+/// Runs `quorate why`, which lists the problems of the cluster. It asks every endpoint for its status, because a single node may be cut off and know
+/// little about the other nodes.
 pub(crate) async fn why(output: &mut Output, common: &Common) -> Result<Exit, Failure> {
     let answers = ask_all(&common.client()?, common.timeout(TIMEOUT)?).await;
     let diagnosis = Diagnosis::new(&answers);

@@ -21,7 +21,7 @@ pub(crate) enum State {
     Running { pid: u32 },
     /// The process received SIGSTOP, and does nothing until it receives SIGCONT.
     Paused { pid: u32 },
-    /// There is no process.
+    /// The node's process has exited, or was not started yet.
     Ended,
 }
 

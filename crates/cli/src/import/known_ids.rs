@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use sha2::{Digest, Sha256};
 
-/// The maximum number of ids in memory. They take about 64 MiB.
+/// The maximum number of instance ids that an import remembers to avoid duplicate creation requests. This many ids take about 64 MiB of memory.
 const IDS_LEN_MAX: usize = 2_000_000;
 
 /// The instance ids that an import has seen, so that it sends only one creation for each id.

@@ -87,7 +87,7 @@ impl Progress {
         }
     }
 
-    /// Removes the bar. Returns the duration of the second pass.
+    /// Removes the progress bar from the terminal. If the import has begun to propose rows, the result is the time since it began to do so.
     pub(crate) fn finish(&mut self) -> Duration {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();

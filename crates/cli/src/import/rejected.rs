@@ -125,8 +125,10 @@ impl RejectedFile {
         Ok(file)
     }
 
-    /// Appends a rejected row to the file. If `row.reason` is `None`, the cluster no longer stores its reply to the row.
-    /// Then the row is written only if the previous import's file lists it as rejected.
+    /// Appends `row` to the file of rejected rows.
+    ///
+    /// If `row.reason` is `None`, the cluster has forgotten whether it rejected the row. In that case, this method copies the row's rejection from
+    /// the output of the previous import. If that output has no such rejection, nothing is written.
     pub(crate) fn write(&mut self, row: &RejectedRow) -> Result<(), Failure> {
         let Some((code, detail)) = &row.reason else {
             let known = self.known.as_mut().and_then(|known| known.take(row.number, row.line, &row.cells));

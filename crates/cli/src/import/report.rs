@@ -55,7 +55,7 @@ pub(crate) struct DryReport {
     pub(crate) ids: u64,
     /// False if the file has too many different ids to count; then `ids` is only a lower bound.
     pub(crate) ids_exact: bool,
-    /// The number of rows with each event.
+    /// For each event name, the number of rows in the imported file that propose this event.
     pub(crate) events: BTreeMap<String, u64>,
     /// The number of rows with each target state.
     pub(crate) targets: BTreeMap<String, u64>,

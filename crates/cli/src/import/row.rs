@@ -30,7 +30,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// Checks the cells. Returns the id and the proposal.
+    /// Validates the cells of one row of the imported file. Returns the instance id and the proposal that the row describes.
     ///
     /// # Errors
     /// A message that says why the row is invalid.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 /// The maximum total size of the rows that an import reads ahead, in bytes (see `Row::weight`).
 const WINDOW_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The maximum number of rows in the window.
+/// The maximum number of rows that an import reads ahead, counted from the oldest row that the cluster has not answered yet.
 const WINDOW_ROWS_MAX: usize = 24_576;
 /// The number of most recently answered rows whose replies the cluster must keep, so that a repeated import reports the same counts.
 /// A row has up to two replies, so `2 * (KEPT_ROWS + WINDOW_ROWS_MAX)` must stay below a session's limit of 262,144 replies.
@@ -32,12 +32,12 @@ impl<T> Window<T> {
         Window { frontier: 0, slots: VecDeque::new(), bytes: 0 }
     }
 
-    /// Whether the window has no space for another row. An empty window always has space.
+    /// Whether the import has reached its read-ahead limit, in rows or in bytes. Always false if no row waits for an answer.
     pub(crate) fn is_full(&self) -> bool {
         !self.slots.is_empty() && (self.bytes >= WINDOW_BYTES_MAX || self.slots.len() >= WINDOW_ROWS_MAX)
     }
 
-    /// Adds the next row.
+    /// Records that the import has read the next row of the file. The row's size, `bytes`, counts towards the read-ahead limit.
     pub(crate) fn admit(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.slots.push_back(Slot { bytes, answered: None });

@@ -29,7 +29,7 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
     dev
 }
 
-/// Imports and returns the counts.
+/// Runs `quorate import` for `file` and `machine`, and checks that it succeeds. Returns the JSON report of the import.
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
     // Regression test: a successful import wrongly printed a "no answer" message (Q18).

@@ -1,4 +1,4 @@
-//! Commands without a cluster: help, usage errors, checks, completions, and commands without an answer.
+//! Tests of the CLI that need no cluster: help, usage errors, local checks, shell completions, and the behaviour when no node answers.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};

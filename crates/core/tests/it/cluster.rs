@@ -35,7 +35,7 @@ pub(crate) fn heartbeat_answer(round: u64, wall_ms: u64) -> Message {
     }
 }
 
-/// A heartbeat of `round` with this commit index, which names no acknowledged entry.
+/// A heartbeat with the given commit index and round. The heartbeat does not claim that the follower has acknowledged any entry.
 pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
     let (commit, held) = (Index(commit), EntryId::ZERO);
     Message::Heartbeat { commit, round, asks_promise: false, held, seal: 0, loss: None }
@@ -122,7 +122,7 @@ pub(crate) struct Cluster {
     pub(crate) network: VecDeque<Envelope>,
     /// Nodes whose writes are carried out only by [`Cluster::persist`].
     pub(crate) slow_disks: BTreeSet<NodeId>,
-    /// Nodes that apply entries and read their log back only when the test calls the functions for it.
+    /// Nodes that do not apply entries or read entries from disk automatically. The test must call `Cluster::apply` and `Cluster::serve_fetches` for them.
     pub(crate) slow_appliers: BTreeSet<NodeId>,
     /// How many requests to read entries from disk were answered.
     pub(crate) fetches_served: usize,
@@ -559,7 +559,7 @@ impl Cluster {
     }
 }
 
-/// The entries of a message that must be an append request.
+/// Returns the entries of an append request. Panics for any other message.
 pub(crate) fn entries_of(envelope: &Envelope) -> &[Entry] {
     let Message::AppendRequest { entries, .. } = &envelope.message else {
         panic!("no append request: {envelope:?}")

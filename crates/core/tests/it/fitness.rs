@@ -141,7 +141,8 @@ fn lose_entries(cluster: &mut Cluster, ticks: u64, is_lost: impl Fn(&Envelope) -
     }
 }
 
-/// Under steady load an entry waits at each tick. As long as the leader commits, one follower that receives no entries does not depose it.
+/// A leader that keeps committing does not step down, even if one follower receives no entries. The test proposes before each tick, so the leader
+/// always sees an uncommitted entry. The leader must not mistake this for stalled commits.
 #[test]
 fn s6_2_a_leader_that_commits_stays_although_one_follower_receives_no_entries() {
     let mut cluster = led_by_one();
@@ -169,7 +170,8 @@ fn s6_2_a_leader_whose_entries_do_not_arrive_steps_down_and_lets_others_stand() 
     cluster.propose(leaders[0], b"passes");
     lose(&mut cluster, 4);
     assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
-    // Isolate the new leader. Node 1 must not take over: it stepped down as unfit, so it waits longer than the others before it campaigns.
+    // Isolate the new leader. Node 1 must not take over. It stepped down because the network lost its entries, so it now waits longer than the other
+    // nodes before it campaigns.
     cluster.cut(leaders[0]);
     lose(&mut cluster, 24);
     assert!(cluster.leaders().iter().all(|leader| *leader != 1), "{:?}", cluster.leaders());

@@ -29,7 +29,9 @@ fn matched_and_next(cluster: &Cluster, peer: NodeId) -> (u64, u64) {
     (peer.matched.0, peer.next.0)
 }
 
-/// T33 (CCF #2803 and others), R18, R19 (openraft): an old acknowledgement or an old refusal does not lower the match index.
+/// A late acknowledgement or a late rejection of an append does not lower the match index.
+///
+/// Regression test for bugs in docs/known-bugs.md: T33 (CCF #2803 and others), R18 and R19 (openraft).
 #[test]
 fn a_late_answer_never_rewinds_what_is_known_of_a_peer() {
     let mut cluster = settled_leader();
@@ -68,7 +70,9 @@ fn an_acknowledgement_of_what_was_never_sent_is_dropped() {
     assert!(matches!(cluster.node(1).facts.last(), Some(Fact::Ignored { .. })));
 }
 
-/// `StaleAppendShortensLog`, R23 (async-raft 9540c90): a late request neither adds nor removes entries.
+/// A late append request neither adds nor removes entries.
+///
+/// See bug R23 (async-raft 9540c90) in docs/known-bugs.md, and the planted bug `StaleAppendShortensLog`.
 #[test]
 fn a_late_request_never_shortens_the_log() {
     let mut cluster = settled_leader();
@@ -88,7 +92,9 @@ fn a_late_request_never_shortens_the_log() {
     }
 }
 
-/// `CommittedEntriesTruncated`, Q07: an append that conflicts with committed entries is refused before anything is truncated.
+/// A follower refuses an append that conflicts with committed entries, and does not truncate its log.
+///
+/// See bug Q07 in docs/known-bugs.md, and the planted bug `CommittedEntriesTruncated`.
 #[test]
 fn a_conflict_with_what_is_committed_is_refused() {
     let mut cluster = settled_leader();
@@ -195,7 +201,8 @@ fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
     let acknowledged: Vec<_> =
         cluster.sent().into_iter().map(|envelope| (envelope.to, envelope.message)).collect();
     let acknowledgement = Message::AppendResponse { matched: Index(3) };
-    // Each leader gets an acknowledgement of index 3. The one for the leader of term 2 is correct too: its entry was on disk at that time.
+    // The leaders of terms 2 and 3 each sent an entry for index 3, and both get an acknowledgement. This is also correct for term 2: the follower
+    // acknowledged that entry while it was on disk, before the second write replaced it.
     assert_eq!(acknowledged, [(id(1), acknowledgement.clone()), (id(2), acknowledgement)]);
 }
 

@@ -88,7 +88,10 @@ fn s6_4_1_the_lease_is_counted_from_the_sending_of_the_round() {
     assert!(!is_leased(&mut cluster, 2_000 + LEASE_MS));
 }
 
-/// `LeaseIgnoresDrift`: a promise may end sooner by the leader's clock than by the peer's.
+/// A peer promises not to vote for a certain time, but its clock may run faster than the leader's clock. So the leader's lease must be shorter than
+/// the promised time.
+///
+/// The planted bug `LeaseIgnoresDrift` breaks this rule.
 #[test]
 fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
     let lease_us =
@@ -188,7 +191,9 @@ fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promise
     assert!(ask(&mut cluster));
 }
 
-/// R36, `TransferKeepsLease`: the lease ends when the leader asks another node to take over, and earlier promises do not restore it.
+/// The leader's lease ends when the leader asks another node to take over. Lease promises from before that request do not restore the lease.
+///
+/// See bug R36 in docs/known-bugs.md, and the planted bug `TransferKeepsLease`.
 #[test]
 fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered() {
     let mut cluster = led_by_one();
@@ -280,7 +285,8 @@ fn s6_4_1_a_single_voter_needs_nobodys_promise() {
     assert!(is_leased(&mut cluster, 99_000));
 }
 
-/// The leader records the send times of only a limited number of heartbeat rounds, and still has a lease.
+/// The leader computes its lease from the send times of heartbeat rounds, but stores only a limited number of these times. The lease must also work
+/// when the number of rounds is far above that limit.
 #[test]
 fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
     let mut cluster = led_by_one();
@@ -288,7 +294,7 @@ fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
         clocks(&mut cluster, 3_000 + step / 20);
         cluster.tick(2);
     }
-    // An assertion bounds the number of recorded rounds. A response to the newest round must still extend the lease.
+    // The leader has stored the send times of only a few of the heartbeat rounds above. Even so, the responses to a new round must extend the lease.
     clocks(&mut cluster, 3_100);
     cluster.tick(2);
     assert!(is_leased(&mut cluster, 3_100 + LEASE_MS / 2));

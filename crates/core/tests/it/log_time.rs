@@ -63,11 +63,12 @@ fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
     check(&[-year, 0], 5, Some(5));
     check(&[year, year, 0, 0], 5, Some(5));
     check(&[-year, -year, 0, 0], 5, Some(5));
-    // With an even number of nodes, half of the clocks are not a quorum: the reference is the time that more than half have reached.
+    // The timestamp stays close to the latest time that a quorum of nodes has reached on their clocks. With an even number of nodes, exactly half of
+    // them are not a quorum.
     check(&[year], 5, Some(5));
     check(&[0], year, Some(bound));
     check(&[year, 0, 0], year, Some(bound));
-    // All three clocks differ widely, so the timestamp is kept within the allowed skew of the median clock.
+    // The clocks of the leader and its two followers are all far apart. The leader clamps the timestamp to the median clock plus the allowed skew.
     check(&[-year, 3_600_000], year, Some(3_600_000 + bound));
     // A single node has no other clock to compare with, so it uses its own.
     check(&[], year, Some(year));

@@ -141,7 +141,9 @@ fn s4_2_2_a_removed_leader_commits_its_removal_and_hands_over() {
     assert_eq!(cluster.leaders(), leaders, "who was removed disturbs nobody");
 }
 
-/// T5 (etcd #11038): from two voters to one, whichever node is removed.
+/// A cluster of two voters still commits entries after one voter is removed, whether that voter is the leader or the follower.
+///
+/// Regression test for bug T5 (etcd #11038) in docs/known-bugs.md.
 #[test]
 fn s4_2_2_two_become_one() {
     for gone in [1, 2] {

@@ -104,8 +104,8 @@ fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// Node 2 runs on an older copy whose log ends with an entry of term 2. A heartbeat says that the node has acknowledged an entry of term 3
-/// at that index. The node must not commit the old entry.
+/// Node 2 runs on an older copy of its data folder. Its last entry has index 3 and term 2. A heartbeat says that node 2 has acknowledged an entry
+/// with index 3 and term 3. Node 2 must not commit its outdated entry.
 #[test]
 fn a_heartbeat_that_shows_a_loss_commits_nothing() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
@@ -114,8 +114,11 @@ fn a_heartbeat_that_shows_a_loss_commits_nothing() {
     assert_eq!(cluster.raft(2).commit_index(), Index(0));
 }
 
-/// Node 2 is restored from a copy that holds an entry of a deposed leader, although it has acknowledged the new leader's entry at that index. The
-/// leader cannot prove this loss, because it has no heartbeat response with the keyed hash of node 2. Even so, node 2 must not commit the old entry.
+/// Node 2 acknowledges an entry of the new leader, and is then restored from an older copy of its data folder. The copy holds an entry of a former
+/// leader at the same index. Node 2 must not commit that outdated entry.
+///
+/// This rule holds even if the leader cannot prove the data loss to node 2. The proof needs a keyed hash from a heartbeat response of node 2, and the
+/// leader has no such response yet.
 #[test]
 fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
@@ -213,8 +216,10 @@ fn a_late_answer_from_before_the_loss_does_not_end_it() {
     assert_eq!(cluster.raft(1).commit_index(), last);
 }
 
-/// Two of three nodes have lost their data folders, and a peer refuses their connections: they must not elect a leader. A node that still has its
-/// data ignores a refused connection. Otherwise a hostile member could stop all nodes from voting.
+/// Tests the reaction of a node when a peer does not recognise it and refuses its connection (`Input::Disowned`):
+///
+/// - A node with an empty data folder stops voting. So two nodes that have lost their data cannot elect a leader.
+/// - A node that has data keeps voting. Otherwise a hostile peer could stop all nodes from voting.
 #[test]
 fn a_node_without_data_that_a_member_disowns_elects_nobody() {
     let mut cluster = Cluster::new(3);

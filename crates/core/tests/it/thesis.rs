@@ -201,8 +201,10 @@ fn s3_4_a_split_vote_ends_in_a_later_term() {
     assert_eq!(cluster.leaders().len(), 1);
 }
 
-/// T20 (NuRaft #531), Q07: a second leader of a term means a broken election or a lie. The node stays with the first leader, because the
-/// logs of two leaders would differ.
+/// A follower ignores a second node that claims to lead the same term. Such a claim means a broken election or a forged message. Following both
+/// leaders could mix two different logs.
+///
+/// Regression test for bugs in docs/known-bugs.md: T20 (NuRaft #531) and Q07.
 #[test]
 fn s3_4_a_second_leader_of_a_term_is_not_followed() {
     let mut cluster = Cluster::new(3);
@@ -293,7 +295,8 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
     let mut logs = vec![leader];
     logs.extend(followers);
     let mut cluster = Cluster::of_terms(&logs);
-    // The leader was in term 7 before. It wins term 8 with the votes of the figure's followers a, b, e and f. The logs of c and d are newer.
+    // Move node 1 to term 7, so that it campaigns in term 8. It wins with the votes of followers a, b, e and f in figure 7 of the Raft paper.
+    // Followers c and d have newer logs than node 1.
     cluster.ask(2, 1, 7, Message::VoteResponse { granted: false, wall_ms: 0 });
     cluster.elect(1);
     assert_eq!(cluster.raft(1).term(), Term(8));

@@ -9,7 +9,9 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::cluster::{Cluster, entries_of, heartbeat_answer, id};
 
-/// R05 (openraft, one-way isolation), `NoCheckQuorum`: all nodes hear the leader, but the leader hears no other node.
+/// A leader steps down if its messages reach all nodes but it receives no responses.
+///
+/// See bug R05 (openraft, one-way isolation) in docs/known-bugs.md, and the planted bug `NoCheckQuorum`.
 #[test]
 fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -97,7 +99,7 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
             assert_eq!(cluster.raft(receiver).term(), Term(1));
         }
     }
-    // After an election timeout without a leader the node considers requests again.
+    // After one election timeout without a message from the leader, node 3 grants votes again.
     cluster.step(3, Input::Tick { elapsed: 10, wall_ms: 0 });
     let last = EntryId::new(1, 2);
     let answers = cluster.ask(2, 3, 2, Message::VoteRequest { last, ground: Ground::Silence });
@@ -107,7 +109,7 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     );
 }
 
-/// Voters consider an election that an operator asked for although they hear a leader.
+/// If an operator forces an election, voters grant their votes even while they still receive heartbeats from the current leader.
 #[test]
 fn s6_2_a_forced_election_is_heard_while_a_leader_lives() {
     let mut cluster = Cluster::new(3);
@@ -154,7 +156,9 @@ fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_dow
     assert_eq!(cluster.node(1).refused, [(7, Refusal::NotLeader { leader: None })]);
 }
 
-/// R38, T48 (etcd #20418): an answer to an earlier round never confirms a later read, however late it arrives.
+/// Only a heartbeat round that began after a read can confirm that read. A late response to an earlier round does not count.
+///
+/// Regression test for bugs in docs/known-bugs.md: R38 and T48 (etcd #20418).
 #[test]
 fn s6_4_only_a_round_that_began_after_the_read_confirms_it() {
     let mut cluster = Cluster::new(3);
@@ -261,7 +265,9 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     assert!(other.raft(2).term() > Term(9));
 }
 
-/// T2, T11: an isolated node has raised its term above the leader's. After it reconnects, all nodes agree on one leader again.
+/// An isolated node raises its term above the leader's term. After the node reconnects, all nodes agree on one leader again.
+///
+/// Regression test for bugs T2 and T11 in docs/known-bugs.md.
 #[test]
 fn s9_6_a_node_of_a_higher_term_and_a_leader_find_together() {
     let mut cluster = Cluster::new(3);
@@ -307,7 +313,9 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
     assert_eq!(cluster.raft(1).status().applied, Index(3));
 }
 
-/// R22 (openraft #2118), T29 (etcd #14370): the leader's own copy of an entry counts for the commit only once it is durable.
+/// The leader counts itself in the quorum for an entry only after the entry is durable on its own disk.
+///
+/// Regression test for bugs in docs/known-bugs.md: R22 (openraft #2118) and T29 (etcd #14370).
 #[test]
 fn s10_2_1_a_leader_counts_itself_only_once_its_own_write_is_durable() {
     let mut cluster = Cluster::new(3);

@@ -44,7 +44,8 @@ fn put_back(disk: &SimDisk, before: &SimDisk, name: &str) {
     disk.plant(name, &before.contents(name).unwrap());
 }
 
-/// Asserts that opening the log fails with and without `opens_damaged`, and that the errors and `inspect` report `words`.
+/// Asserts that the log cannot be opened, whether the option `opens_damaged` is on or off. Both error messages and one finding of `inspect` must
+/// contain the text `words`.
 fn check_refused(disk: &SimDisk, words: &str) {
     for opened in [
         open(&disk.fork(Rng::new(1)), SEGMENT_BYTES).map(|_| ()),
@@ -121,7 +122,8 @@ fn an_older_copy_of_peers_is_missed_and_a_missing_one_too() {
     assert!(open(&disk, SEGMENT_BYTES).is_ok());
 }
 
-/// Peers recognise an older copy of a folder by its start number. So the number must rise even if the node meets only known peers.
+/// A node raises its start number at a restart if any peer has seen the old number. This must also happen if the node connected only to peers that it
+/// already knew. Peers use the number to detect that a node runs on an older copy of its data folder.
 #[test]
 fn each_start_that_a_peer_has_seen_gives_the_next_start_a_higher_number() {
     let disk = SimDisk::new(Rng::new(1));

@@ -136,7 +136,7 @@ impl Place {
         Place { root, disk, _dir: dir }
     }
 
-    /// Replaces the files in the folder.
+    /// Deletes everything in the test's data folder, and then writes `files` into the folder.
     fn write(&self, files: &Files) -> &Unsynced {
         std::fs::remove_dir_all(&self.root).unwrap();
         for folder in ["wal", "snapshot"] {

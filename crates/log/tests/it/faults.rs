@@ -197,7 +197,7 @@ fn a_read_checks_what_it_serves() {
     assert!(matches!(plan.read(&disk), Err(LogError::Corrupt { file, .. }) if file == name));
 }
 
-/// T87: a data folder that was lost and created again has another incarnation, and is refused with this reason.
+/// T87: if a peer loses its data folder and creates a new one, the peer has a new incarnation. This node refuses that peer with the error `OtherIncarnation`.
 #[test]
 fn a_folder_of_another_node_or_cluster_and_a_peer_with_another_store_are_refused() {
     let disk = sim();
@@ -255,7 +255,7 @@ fn a_failed_read_at_a_start_is_not_called_damage() {
         repaired: &[],
         entries: &[],
     };
-    // Interrupts the install after the new segment was renamed into place, and before the file LOG refers to it.
+    // Make the snapshot installation fail halfway: it has already given a new log segment its final name, but the file LOG does not refer to that segment yet.
     disk.inject(Fault::SyncError, 3);
     assert!(matches!(log.write(&[install]), Err(LogError::Io { .. })));
     drop(log);

@@ -71,7 +71,7 @@ pub(crate) fn founding_after(last: EntryId) -> Founding {
     }
 }
 
-/// Opens the new folder as the start of a node does.
+/// Opens the data folder that the recovery created for the new cluster. A starting node opens its folder in the same way.
 pub(crate) fn start(disk: &SimDisk) -> Result<Stored, LogError> {
     let dir = DataDir::open(disk.clone())?;
     let (identity, _) = Identity::open_or_create(&dir, FOUNDER, 1)?;

@@ -31,7 +31,8 @@ fn has_leftovers(disk: &SimDisk) -> bool {
     disk.names().iter().any(|name| name.ends_with(".tmp"))
 }
 
-/// If the disk has no space for several writes together, the log still stores the first ones, as many as fit. So a vote among them becomes durable.
+/// If the disk has no space for a whole list of writes, the log still stores as many writes from the front of the list as fit. Here the first write
+/// is a vote, and it must become durable.
 #[test]
 fn of_writes_that_find_no_room_together_those_in_front_that_fit_are_written() {
     let disk = sim();

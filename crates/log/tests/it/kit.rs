@@ -17,7 +17,7 @@ use quorate_log::{
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
 
-/// The cluster of all tests.
+/// The cluster id that the tests use.
 pub(crate) const CLUSTER: ClusterId = ClusterId(*b"cluster of tests");
 
 /// The options for a log of a cluster with three members.

@@ -23,7 +23,7 @@ pub(crate) struct Truth {
     pub(crate) state_len: fn(EntryId) -> usize,
 }
 
-/// The permitted results of a start.
+/// The results that the tests accept when they open a log whose files were damaged.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Outcome {
     /// The log opens with all data and reports no damage.
@@ -93,7 +93,7 @@ impl Truth {
         Ok(outcome)
     }
 
-    /// Opens identity and log; `None` if either is refused.
+    /// Opens the node's `Identity` and its log. Returns `None` if opening fails because a file is corrupt or belongs to another cluster.
     fn open<D: Disk + Clone>(
         &self,
         disk: &D,

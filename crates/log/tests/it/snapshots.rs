@@ -86,8 +86,8 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
     check_damage(reopened(&disk), "contradicts its header or its name");
 }
 
-/// R54, R56: late, repeated, damaged and foreign pieces change nothing. After a restart only the missing pieces are
-/// requested.
+/// R54, R56: a node receives a snapshot in pieces. It ignores a piece that is out of order, repeated, damaged or part of another snapshot. After a
+/// restart, the node needs only the missing pieces.
 #[test]
 fn a_snapshot_arrives_in_pieces_that_are_checked_and_resumed_and_never_mixed() {
     let disk = sim();
@@ -127,7 +127,8 @@ fn a_snapshot_arrives_in_pieces_that_are_checked_and_resumed_and_never_mixed() {
     assert!(matches!(Incoming::begin(&disk, options, &header.into()), Err(LogError::Corrupt { .. })));
 }
 
-/// Regression test: the length limit of a header applied only to files. So a node installed a received snapshot that it could not open again.
+/// Regression test: the length limit for a snapshot header was checked when a snapshot file was opened, but not when the header arrived from a peer.
+/// So a node could install a snapshot with too long a header, and then fail to open it.
 #[test]
 fn a_header_that_no_start_could_read_is_refused_when_it_arrives() {
     let disk = sim();
@@ -245,7 +246,7 @@ fn a_gap_between_snapshot_and_log_is_damage_with_a_name() {
     check_damage(without(&other), "does not hold 2:12");
 }
 
-/// After a failed attempt the older snapshot is intact, and the next attempt removes the remains.
+/// If writing a snapshot fails, the older snapshot stays intact. Writing the next snapshot removes the leftover temporary files.
 #[test]
 fn a_snapshot_that_was_not_finished_leaves_everything_as_it_was() {
     let (disk, mut log) = sound();

@@ -12,7 +12,8 @@ use crate::support::Driver;
 fn a_real_log_of_incidents_ends_in_the_states_that_an_independent_program_computed() {
     let rows = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/data/incidents-sample.csv"));
     check(rows, "incident.toml");
-    // A variant of the definition with a guard, a context and a timeout must give the same counts.
+    // This second definition adds a guard, a context and a timeout. It must give the same results as `incident.toml`, such as the number of instances
+    // in each state.
     check(rows, "incident-counted.toml");
 }
 

@@ -500,7 +500,7 @@ fn an_array_of_one_transition_means_the_transition() {
 }
 
 proptest! {
-    /// A randomly changed source never causes a panic, and the positions of its faults are inside the source.
+    /// Parsing a randomly edited machine definition never panics. The position of every reported error or warning is inside the edited text.
     #[test]
     fn a_damaged_source_is_answered(
         json in any::<bool>(),

@@ -1,4 +1,4 @@
-//! Very large sources, very deep ones, and sources with very many faults.
+//! Tests of the parser with machine definitions that are very large, are deeply nested, or have very many errors.
 
 use quorate_machine::{Format, SOURCE_BYTES_MAX, parse};
 

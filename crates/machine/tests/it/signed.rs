@@ -50,7 +50,7 @@ fn sign(text: &SignedText, seed: u8) -> SignedProposal {
     SignedProposal { text, signature }
 }
 
-/// Applies a proposal with the request id that belongs to its text, as a node would.
+/// Applies a signed proposal. As on a real node, the request id is derived from the signer and the idempotency key in the signed text.
 fn apply(driver: &mut Driver, signed: &SignedProposal) -> String {
     driver.request_id = signed.read().ok().map(|statement| statement.request_id());
     let reply = driver.apply(&Command::Signed(signed.clone()));

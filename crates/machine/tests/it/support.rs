@@ -1,4 +1,5 @@
-//! Drives a registry with lines of text.
+//! Test helpers that apply commands to a `Registry` of declared machines. A test can write a command as one line of text, such as `create job/7`, and
+//! gets the reply as text.
 
 use bytes::Bytes;
 use quorate_api::proposal::Expect;

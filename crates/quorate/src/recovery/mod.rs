@@ -116,7 +116,8 @@ impl Survey {
         Ok(founding.entry.id)
     }
 
-    /// Marks the old folders as given up, and renames the new folder to `into`.
+    /// Completes a recovery. Writes the file GIVEN-UP into each surviving data folder of the old cluster, so that no node starts on it again. Then
+    /// renames the data folder of the new cluster to `into`.
     fn finish(&self, into: &Path, beside: &Path, mark: GivenUp) -> Result<Recovered, RecoveryError> {
         let owner = Wanted { cluster: mark.cluster, node: mark.founder };
         let is_new = |directory: &Path| {

@@ -97,7 +97,8 @@ impl Survey {
         whole.max_by_key(|found| (found.last(), std::cmp::Reverse(found.node)))
     }
 
-    /// The cluster that an earlier, perhaps interrupted recovery created from these folders.
+    /// The new cluster that an earlier recovery created, as recorded in the file GIVEN-UP of a surviving data folder. That recovery may be
+    /// unfinished. `None` if no surviving folder has the file.
     pub fn mark(&self) -> Option<&GivenUp> {
         self.found().find_map(|found| found.given_up.as_ref())
     }

@@ -42,9 +42,9 @@ pub enum Refusal {
         /// The voters that can elect `leader`.
         voters: BTreeSet<NodeId>,
     },
-    /// The cluster that the caller asked to give up is not the cluster of the folders.
+    /// The caller passed the wrong id for the old cluster: the surviving data folders belong to a different cluster.
     NotNamed {
-        /// The cluster of the folders.
+        /// The id of the cluster to which the surviving data folders belong.
         cluster: ClusterId,
     },
 }
@@ -61,7 +61,7 @@ pub enum Loss {
     },
 }
 
-/// The facts about one folder that matter for the decision.
+/// The facts about one surviving data folder that decide whether a recovery is allowed, and whether it may lose writes.
 #[derive(Clone, Debug)]
 struct Voice {
     node: NodeId,
@@ -72,8 +72,8 @@ struct Voice {
 }
 
 impl Survey {
-    /// Whether a new cluster may be created from these folders. `give_up` is the cluster that the caller named, if
-    /// any.
+    /// Checks whether a recovery may create a new cluster from the surviving data folders. `give_up` is the id of the old cluster that the caller
+    /// wants to replace. If it is given, the folders must belong to that cluster.
     ///
     /// # Errors
     /// The reason why the recovery is refused.

@@ -102,7 +102,7 @@ impl Cluster {
         builder.start(words).await
     }
 
-    /// The builder of a node's next start.
+    /// Returns a builder for node `id`, with the node's data folder and the settings of this test cluster.
     pub(crate) fn builder<S: StateMachine>(&self, id: u64) -> quorate::NodeBuilder<S> {
         let builder = quorate::Node::<S>::builder(self.folder(id)).id(id).cluster("tests");
         builder.peers(self.members.clone()).config(self.config.clone())

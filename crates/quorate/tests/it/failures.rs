@@ -275,7 +275,8 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
     bounded(waits).await.expect("the task runs").expect_err("the command was not applied");
     drop(nodes);
 
-    // Node 1 gets an entry name with a wrong checksum, so it skips nothing and panics as before.
+    // Tell all nodes to skip the entry whose command panics. The argument of `skip_entry` includes a checksum, and node 1 gets a wrong checksum. So
+    // node 1 does not skip the entry, and panics again.
     let (id, _) = name.rsplit_once(':').expect("a checksum is part of the name");
     let wrong = cluster.builder(1).skip_entry(format!("{id}:0")).start(Words::default()).await;
     let wrong = wrong.expect("it starts");
@@ -314,7 +315,7 @@ impl StateMachine for Checked {
     }
 }
 
-/// Q20: the check of the application runs before the command enters the log.
+/// A node calls `StateMachine::check` before it appends a command to the log. So an application can refuse a command that would panic in `apply` (bug Q20).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_the_check_refuses_never_enters_the_log() {
     let dir = tempfile::tempdir().expect("a temporary folder");

@@ -20,9 +20,9 @@ enum Step {
     HalfWritten,
     /// The new folder is complete, with its temporary name.
     Written,
-    /// One of the old folders is marked as given up.
+    /// One of the two surviving data folders has the file GIVEN-UP, which prevents a node from starting on that folder.
     MarkedOne,
-    /// Both old folders are marked as given up.
+    /// Both surviving data folders have the file GIVEN-UP, which prevents a node from starting on them.
     MarkedAll,
     /// The new folder has its final name.
     Named,
@@ -195,5 +195,5 @@ async fn the_term_of_a_new_cluster_follows_its_last_entry() {
     serves(&recovered, config).await;
 }
 
-/// The file that marks a folder as given up.
+/// The file that a recovery writes into each surviving data folder of the old cluster. A node refuses to start on a folder with this file.
 const MARK: &str = "GIVEN-UP";

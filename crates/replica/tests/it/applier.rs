@@ -19,7 +19,7 @@ use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, Stat
 pub(crate) struct Tally {
     pub(crate) sum: u64,
     pub(crate) seen: Vec<Context>,
-    /// When the state machine wants to be woken, if an amount above [`TIMER`] has set a timer.
+    /// The time at which the state machine wants to be woken. The command [`TIMER`] + `at_ms` sets it to `at_ms`.
     timer_ms: Option<u64>,
     /// The context of each call of `wake`.
     pub(crate) woken: Vec<Context>,

@@ -30,7 +30,8 @@ fn leader_with_two_marks(voters: u64) -> (Solo, Vec<StateMark>) {
     (solo, marks)
 }
 
-/// Feeds marks of peers and compares the reported differences.
+/// Sends state hashes of peers to a leader, and asserts that the leader reports the `expected` mismatches. Each item of `said` is (peer, log index,
+/// whether the hash equals the leader's hash).
 fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)]) {
     let (mut solo, marks) = leader_with_two_marks(voters);
     for (from, index, same) in said {
@@ -62,7 +63,8 @@ fn who_differs_from_a_quorum_that_agrees_is_outvoted() {
     );
 }
 
-/// If one message reveals differing state hashes at two indices, the node reports the index at which a quorum agrees against this node.
+/// One message reveals state hash mismatches at indices 64 and 128. Only at index 128 does a quorum agree on a hash that differs from this node's
+/// hash. The node must report index 128.
 #[test]
 fn a_verdict_is_told_before_other_differences() {
     let (mut solo, _) = leader_with_two_marks(3);
@@ -84,7 +86,8 @@ fn notes_of_other_indices_and_of_strangers_are_compared_with_nothing() {
     check(3, &[(2, 192, false), (3, 192, false), (9, 64, false), (8, 64, false), (7, 64, false)], &[]);
 }
 
-/// A node keeps the state marks of faster peers until it reaches their index. A flood of marks for much later indices does not evict the kept marks.
+/// A peer that is ahead sends state hashes for log indices that this node has not applied yet. The node keeps these hashes until it can compare them.
+/// A flood of hashes for much later indices does not evict them.
 #[test]
 fn a_node_that_is_behind_is_compared_when_it_gets_there() {
     let (mut solo, _) = leader_with_two_marks(3);

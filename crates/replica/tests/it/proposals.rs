@@ -204,7 +204,8 @@ fn who_does_not_lead_says_so_to_those_who_forward() {
     assert_eq!(solo.replica.status().forwarded_len, 0);
 }
 
-/// A leader that loses the leadership at once answers `NotLeader` to all uncommitted proposals that peers have forwarded to it.
+/// Peers have forwarded proposals to a leader, and the leader loses the leadership before it commits them. It must answer these proposals immediately
+/// with `NotLeader`.
 #[test]
 fn who_forwarded_is_told_at_once_that_the_leadership_is_lost() {
     let mut solo = Solo::new(3, |_| {});

@@ -109,7 +109,7 @@ fn opened() -> Outcome {
     Ok(Bytes::new())
 }
 
-/// R67, R69: the same request in the log twice is applied once, and both copies get the first answer.
+/// If the log contains the same request twice, the request is applied once, and both copies get the first answer (known bugs R67 and R69).
 #[test]
 fn a_repeated_request_gets_the_first_answer_and_changes_nothing() {
     Script::check(
@@ -299,7 +299,8 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(2, 2, 0, 1), Err(ProposeError::Forgotten)),
             (0, Add(2, 4, 0, 1), ok(5)),
-            // The newest reply is kept, even if its session is the largest.
+            // The next command exceeds the byte limit of all sessions again. Its own reply is not evicted, although no other session is larger. So
+            // its retry gets the same reply.
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(2, 5, 4, 1), ok(8)),
@@ -326,11 +327,13 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // The new key "d" is refused: the evicted key "a" is only `KEY_DELAY_MS` old, so "d" could be a retry whose key was evicted too.
+                // The new key "d" is refused. A request can take `KEY_DELAY_MS` to arrive, so "d" may have been sent first at `start`. A key from
+                // that time ("a") was evicted, so the cluster cannot rule out that "d" was applied and evicted too.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // Key "b" is evicted now. The unknown key "e" is refused as long as its first attempt could be as old as the request with "b".
+                // Key "b", logged at `start + 10`, is now evicted. The unknown key "e" has an age of 5 ms. It is refused while its first attempt may
+                // have been sent at `start + 10` or earlier.
                 (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
                 (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
                 (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),

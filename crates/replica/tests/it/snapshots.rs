@@ -149,7 +149,7 @@ pub(crate) fn stored(last: EntryId, next: u64, pieces: u64) -> Input {
     Input::PieceStored { name: name(last), next, pieces, whole }
 }
 
-/// The pieces that were requested since the last call.
+/// Drains the node's sent messages, and returns its requests for snapshot pieces as (peer, piece number).
 fn wanted(solo: &mut Solo) -> Vec<(u64, u64)> {
     let asks = solo.sent.drain(..).filter_map(|(to, message)| match message {
         PeerMessage::SnapshotAsk { piece, .. } => Some((to.get(), piece)),
@@ -158,7 +158,7 @@ fn wanted(solo: &mut Solo) -> Vec<(u64, u64)> {
     asks.collect()
 }
 
-/// The pieces that were stored since the last call.
+/// Drains the node's snapshot effects, and returns the numbers of the snapshot pieces that the node asked the runtime to store.
 fn kept(solo: &mut Solo) -> Vec<u64> {
     let kept = solo.snapshots.drain(..).filter_map(|effect| match effect {
         Effect::StorePiece { piece, .. } => Some(piece),
@@ -219,7 +219,8 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     assert_eq!(wanted(&mut solo), [(3, 0)], "only then another one");
 }
 
-/// A supplier that does not answer is given up, and the next offer may come from another node. A supplier without the snapshot says so.
+/// A follower aborts a snapshot transfer if the sending node does not answer, or answers that the snapshot no longer exists. The follower can then
+/// start a new transfer.
 #[test]
 fn a_source_that_is_silent_or_has_nothing_is_given_up() {
     let mut solo = Solo::follower(often);

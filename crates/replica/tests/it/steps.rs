@@ -46,7 +46,8 @@ fn a_follower_joins_its_steps_with_those_of_the_leader() {
     assert_eq!(solo.answers, [(Ticket(1), Answered { outcome, trace: Some(trace) })]);
 }
 
-/// The slowest node often acknowledges after the answer. Its step is in the report for the distributed trace.
+/// The slowest follower often acknowledges an entry after the caller has got its answer. The leader's distributed trace must still include this late
+/// acknowledgement.
 #[test]
 fn the_leader_follows_a_proposal_with_a_trace_context_until_all_nodes_have_its_entry() {
     let mut solo = Solo::leader_of(3, |_| {});

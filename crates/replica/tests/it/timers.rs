@@ -142,7 +142,8 @@ fn the_report_after_a_restore_names_a_timer_that_is_due() {
     assert!(matches!(solo.applier.restored(), Input::Applied { wake_at_ms: Some(0), .. }));
 }
 
-/// The leader refuses wake entries while it tries to transfer the leadership. The delay must not grow with each refusal.
+/// During a leadership transfer, the leader refuses the proposals that fire the state machine's timer. The pause between their retries must not grow,
+/// so that the timer fires soon after the transfer fails.
 #[test]
 fn a_timer_fires_soon_after_a_failed_transfer() {
     let mut solo = Solo::leader_of(3, |config| config.retry_pause_ticks = 1);

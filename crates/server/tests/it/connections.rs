@@ -81,7 +81,8 @@ async fn an_idle_connection_of_http2_ends() {
     );
 }
 
-/// The server limits the open requests of an HTTP/2 connection, so that further requests wait, and refuses large heads.
+/// The server limits the number of concurrent requests on an HTTP/2 connection; further requests wait. The server also refuses a request whose
+/// headers are too large.
 #[tokio::test]
 async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
     let cluster = Cluster::one_with(|config| config.limits.streams_len_max = 4).await;
@@ -123,7 +124,7 @@ async fn one_connection_too_many_is_told_so() {
     let problem: quorate_api::problem::Problem = serde_json::from_str(&text).unwrap();
     assert_eq!(problem.code, quorate_api::problem::ProblemCode::Overloaded);
     drop(first);
-    // The server accepts a connection again as soon as it has noticed the end of the first one.
+    // The server allows only one connection at a time. Retry until the server has noticed that the connection `first` is closed.
     while tell(cluster.address(), get("/")).await.status != 200 {
         tokio::task::yield_now().await;
     }
@@ -143,7 +144,7 @@ async fn a_stopping_server_answers_what_it_has_heard_and_takes_nothing_new() {
     stream.read_exact(&mut go_on).await.unwrap();
     assert_eq!(&go_on, b"HTTP/1.1 100 Continue\r\n\r\n");
     let stopping = tokio::spawn(cluster.stop());
-    // The server has closed the idle connection, so it is stopping now.
+    // Wait until the server closes the idle connection. This shows that the server's shutdown has begun.
     let mut nothing = Vec::new();
     let _ = idle.read_to_end(&mut nothing).await;
     stream.write_all(br#"{"event":"start"}"#).await.unwrap();

@@ -8,7 +8,7 @@ use crate::support::{Ask, BOUND, Cluster, get, json_of, tell};
 
 const PAGE: &str = include_str!("../../../../docs/http.md");
 
-/// Runs one `curl` command of the page. The port determines the node: 7480, 7490, 7500.
+/// Runs one `curl` command from `docs/http.md`. The port in the URL (7480, 7490 or 7500) selects the node.
 async fn check(cluster: &Cluster, command: &str) -> Value {
     let words = words(command);
     let mut words = words.iter().map(String::as_str);
@@ -41,7 +41,7 @@ async fn check(cluster: &Cluster, command: &str) -> Value {
     json_of(&ask, &tell(cluster.servers[server].api_address(), ask.clone()).await).1
 }
 
-/// The words of a shell command. The page uses only single quotes.
+/// Splits a shell command into words. Double quotes are not supported, because the commands in `docs/http.md` quote only with single quotes.
 fn words(command: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;

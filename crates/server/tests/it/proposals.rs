@@ -1,4 +1,4 @@
-//! Proposals: outcomes, rejections, `explain`.
+//! Tests the HTTP answers to proposals: outcomes, rejections, and the processing steps that the option `explain` reports.
 
 use serde_json::{Value, json};
 

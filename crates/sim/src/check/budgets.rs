@@ -66,8 +66,8 @@ impl Budgets {
     }
 
     fn check(&mut self, held: &Held, limits: &Limits) -> Result<(), Violation> {
-        // A new leader may inherit more uncommitted bytes than the limit allows. So the bound is based on the limit or on the
-        // uncommitted bytes after the leader's previous turn, whichever is larger.
+        // A new leader may inherit more uncommitted bytes than the configured limit allows. If the leader was above the limit after its previous
+        // turn, this check uses that number of bytes in place of the limit.
         let led = self.led.of(held.node);
         let before = led.filter(|(term, _)| Some(*term) == held.leads);
         *led = held.leads.map(|term| (term, held.uncommitted_bytes));

@@ -36,14 +36,14 @@ impl<T> ByNode<T> {
         self.0.get_mut(place(*node))?.take()
     }
 
-    /// When two processes run as `node`, swaps their values, so that later calls refer to the other process.
+    /// Used when two processes run with the same id `node`. The map holds one value for each process, and a look-up of `node` finds only one of them.
+    /// This swaps the two values.
     pub(super) fn exchange(&mut self, node: NodeId) {
         let (one, other) = (place(node), place(aside(node)));
         self.slot(aside(node));
         self.0.swap(one, other);
     }
 
-    /// The values of all nodes.
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
         self.0.iter().flatten()
     }
@@ -58,7 +58,7 @@ impl<T> ByNode<T> {
     }
 }
 
-/// The id under which the value of the other process is stored, when two processes run as `node`.
+/// Returns a second map key for `node`. When two processes run with the same node id, each process needs its own key in a `ByNode` map.
 pub(super) fn aside(node: NodeId) -> NodeId {
     NodeId::new(node.get() + ASIDE)
 }
@@ -67,7 +67,7 @@ fn place(node: NodeId) -> usize {
     usize::try_from(node.get()).unwrap_or(usize::MAX)
 }
 
-/// When two processes run as one node, the map stores the other process's value under the node id plus this offset. No real id is that high.
+/// The offset that is added to a node id to get a second map key, for a second process with the same id. No real node id is this high.
 const ASIDE: u64 = 1 << 10;
 /// An upper bound on the node ids in the map. No run reaches it.
 const NODES_MAX: usize = 1 << 16;

@@ -50,7 +50,7 @@ impl Commits {
         Ok(self.committed[..=position(last.index)].iter().map(|(id, _)| *id).collect())
     }
 
-    /// Resets the record of a restarted node, because its commit index may be lower than before.
+    /// Forgets the commit index and any failed snapshot install of a node that restarts. After a restart, the node's commit index may be lower than before.
     pub(super) fn on_start(&mut self, node: NodeId) {
         self.seen.remove(&node);
         self.refused.remove(&node);

@@ -68,10 +68,11 @@ impl Guests {
         Err(self.violation("an acknowledged reply is the one that the log gives", told, &what))
     }
 
-    /// Runs the whole log once more on a new state machine, and on another one, restored from its snapshot again and again.
+    /// Replays the whole log on two new state machines. The first runs without interruption. At random points, the second takes a snapshot and
+    /// restores itself from that snapshot.
     ///
     /// # Errors
-    /// When a replayed state machine has a different reply or state than the nodes.
+    /// When a reply or the state in a replay differs from that of the nodes.
     pub(crate) fn check_final(&mut self) -> Result<(), Violation> {
         let mut restores = self.restores.clone();
         let mut alone = Guest::new(self.invitation.clone(), "a run of the log alone".into());
@@ -153,7 +154,7 @@ impl Guests {
         reply.map_or_else(|| "nothing".to_owned(), self.invitation.show_reply)
     }
 
-    /// Builds the report that the command in `told` broke `rule`. The report also lists the preceding commands.
+    /// Builds the report for a violation of `rule`. The report shows the command that caused the violation and the last commands before it.
     fn violation(&self, rule: &'static str, told: &Told, what: &str) -> Violation {
         let command = self.invitation.show(told.command.as_ref());
         let mut text = format!("at {}, {command}: {what}", told.context.entry);

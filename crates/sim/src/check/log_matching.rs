@@ -19,7 +19,7 @@ use super::violation::Violation;
 use crate::rng::{HASH_START, hash_content, hash_word};
 use crate::store;
 
-/// All logs of the run.
+/// Tracks the Raft logs of all nodes in a simulation run, to check log matching and durability.
 #[derive(Debug, Default)]
 pub struct Logs {
     known: Known,
@@ -42,7 +42,8 @@ struct Lost {
 /// Maps the id of every entry that any node wrote to the id of the preceding entry and the hash of the entry's content.
 #[derive(Debug, Default)]
 struct Known {
-    /// For each index from 1: the entry with the highest term, which nearly all look-ups want. `EntryId::ZERO`: no entry yet.
+    /// For each log index from 1: the entry with the highest term that any node wrote at this index. Nearly all look-ups are for these entries. The
+    /// id `EntryId::ZERO` marks an index without an entry.
     newest: Vec<(EntryId, (EntryId, u64))>,
     /// The entries that are not in `newest`, because an entry with a higher term was written at the same index.
     older: BTreeMap<EntryId, (EntryId, u64)>,
@@ -174,8 +175,9 @@ impl Logs {
         }
     }
 
-    /// The logs and hard states that peers may expect of `node`, although its current disk may lack them. They come from its disk
-    /// before an older copy replaced it, and from a second process that runs as the same node.
+    /// Returns the logs and hard states that `node` may have acknowledged to peers, but that its current disk may lack. There are two sources:
+    /// - The node's earlier disk, if an older copy has replaced that disk.
+    /// - A second process that runs with the same node id.
     fn promised(&self, node: NodeId) -> impl Iterator<Item = (&[EntryId], HardState)> {
         let before = self.before_copy.get(&node).map(|lost| (lost.log.as_slice(), lost.hard_state));
         let other = self.shadows.get(&aside(node)).map(|shadow| (shadow.durable.as_slice(), shadow.asked()));
@@ -283,11 +285,12 @@ impl Logs {
             repaired: write.repaired.iter().map(|entry| entry.id).collect(),
             entries: write.entries.iter().map(|entry| entry.id).collect(),
         };
-        // A write that is repeated after a full disk truncates nothing, even if it also repeats a snapshot install.
+        // A node retries a write that failed because the disk was full. The retry does not truncate the log, even if it includes a snapshot install.
         if !shadow.holds_refused(write) {
             overwrite(&mut shadow.written, &seen.entries);
         }
-        // The node sets its flag `behind` for each new loss of data. The flag does not count as durable until that new write is synced.
+        // A node sets its flag `behind` each time it detects a loss of data. If this write sets the flag, the flag counts as durable only after this
+        // write is synced.
         let is_lost_anew = write.hard_state.is_some_and(|asked| asked.behind) && !shadow.asked().behind;
         shadow.noted_behind &= !is_lost_anew;
         shadow.pending.push_back(seen);

@@ -18,8 +18,8 @@ pub struct LogTime {
     newest_ms: u64,
     /// The timestamp of each log entry, in milliseconds since 1970.
     times: BTreeMap<EntryId, u64>,
-    /// The highest value of `timestamp_ms - uptime_ms / 2` in any entry. Timestamps that are too far ahead of the wall clocks may
-    /// advance at most half as fast as the cluster's uptime. An entry with such a timestamp must therefore not raise this value.
+    /// The highest value of `timestamp_ms - uptime_ms / 2` among all entries so far. It is used to check this rule: while timestamps are too far
+    /// ahead of the wall clocks, they may advance at most half as fast as the cluster's uptime. If they advance faster, this value rises.
     start_ms: u64,
     /// The uptime of the first entry of each term.
     elected_ms: BTreeMap<Term, u64>,
@@ -62,8 +62,8 @@ impl LogTime {
         let reached = in_force.map(|membership| self.reached_by_quorum(membership)).max().unwrap_or(0);
         for entry in own {
             let start_ms = entry.timestamp_ms.saturating_sub(entry.uptime_ms / 2);
-            // After a pause of the nodes, their last clock readings are old, so a timestamp may be ahead of them by the length of
-            // the pause. The time since the leader's election is an upper bound for that length.
+            // A paused node does not read its clock. So a timestamp may be ahead of the node's last clock reading by the length of the pause. This
+            // check allows for a pause as long as the time since the leader's election.
             let elected_ms = *self.elected_ms.entry(seen.term).or_insert(entry.uptime_ms);
             let ahead_ms = self.bound_ms.max(entry.uptime_ms.saturating_sub(elected_ms));
             if entry.timestamp_ms > reached.saturating_add(ahead_ms) && start_ms > self.start_ms {

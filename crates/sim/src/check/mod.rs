@@ -168,7 +168,7 @@ impl Checks {
         self.acknowledged.named(leader, node, term, round).filter(|named| self.lacks(node, *named))
     }
 
-    /// Whether this entry is not in the log of a node.
+    /// Whether the log of `node` lacks the entry `id`.
     pub fn lacks(&self, node: NodeId, id: EntryId) -> bool {
         self.logs.written(node).get(position(id.index)) != Some(&id)
     }

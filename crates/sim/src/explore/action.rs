@@ -1,4 +1,5 @@
-//! The actions that the explorer can take in a cluster, and the budget that each action uses.
+//! The actions that the model checker can take in a cluster, such as delivering a message or crashing a node. Most kinds of action have a budget,
+//! which limits how often they may happen.
 
 use crate::explore::state::Budgets;
 use crate::explore::world::Wish;
@@ -45,7 +46,7 @@ pub(super) fn spend(action: Action, left: &mut Budgets) {
         Action::Install(..) => left.installs -= 1,
         Action::Transfer(..) => left.transfers -= 1,
         Action::Change(..) => left.changes -= 1,
-        // Compaction needs no budget: it happens at most once for each snapshot.
+        // The number of compactions needs no limit of its own: each snapshot allows at most one compaction.
         Action::Deliver(_) | Action::Persist(_) | Action::Campaign(_) | Action::Compact(_) => {}
     }
 }

@@ -1,24 +1,33 @@
 //! Dead messages: messages in flight that can never have an effect again. Removing them does not change which states are reachable.
 //!
-//! A dead message is treated as lost, so states that differ only by dead messages are merged. Each rule uses the lowest term that a node can ever be
-//! in again: its current term, or the term on its disk if a crash is still possible. That term never decreases, so a dead message stays dead.
+//! The model checker treats a dead message as lost, so it merges states that differ only by dead messages. The rules below use two definitions:
 //!
-//! 1. *A response* (to a vote request, an append or a heartbeat) affects only a candidate or leader of its term, or a node in a lower term.
-//!    So it is dead if the receiver's lowest term is higher. It is also dead if that term is equal and the receiver is neither candidate
-//!    nor leader in it, because a new candidacy uses a higher term. A vote response affects only a candidate, so it is dead for a leader too.
-//! 2. *A request* with a term below the receiver's lowest term changes nothing at the receiver, which only responds with its own term.
-//!    The same holds for a vote request if the receiver has voted for another node in that term. If the sender is a follower whose lowest
-//!    term is the highest term of the search, the response is dead (rule 1), and so the request is dead too. The sender of a vote request
-//!    may also be a leader.
+//! - The *lowest term* of a node is the term on its disk if a crash is still possible, and otherwise its current term. The lowest term never
+//!   decreases, so a dead message stays dead.
+//! - The *final term* is the highest term that the model checker allows.
 //!
-//! 3. *`TimeoutNow`* starts an election only in its own term. A node in a lower term learns the term from it, and a node in a higher term
-//!    ignores it. So it is dead if the receiver's lowest term is higher, or is the highest term of the search, where no new election may start.
+//! The rules:
 //!
-//! 4. *The leader of a term* is recorded to check that there is only one. The record is dropped when no node can win that term any more:
-//!    no node is a candidate in it, and no node can be in a lower term again.
+//! 1. *A response* (to a vote request, an append or a heartbeat) affects only a candidate or leader of its term, or a node in a lower term. So a
+//!    response is dead if its term is below the receiver's lowest term. If the two terms are equal, the response is dead unless the receiver is
+//!    candidate or leader in that term. The reason is that a new candidacy uses a higher term. A leader ignores vote responses, so a vote response of
+//!    the leader's lowest term is dead too.
 //!
-//! A test checks the rules for dead messages against the core, in all states of small clusters: a dead message changes nothing, and
-//! the response to it is dead. A search can disable these rules.
+//! 2. *A request* is dead if both of these conditions hold:
+//!    - The receiver only refuses the request and changes nothing. This holds if the request's term is below the receiver's lowest term. It also
+//!      holds for a vote request if the receiver has voted for another node in that term.
+//!    - The refusal is dead by rule 1. This holds if the sender is a follower whose lowest term is the final term. For a vote request, it also holds
+//!      if the sender is now a leader whose lowest term is the final term.
+//!
+//! 3. *`TimeoutNow`* starts an election only in its own term. A node in a lower term learns the term from the message, and a node in a higher term
+//!    ignores the message. So the message is dead if its term is below the receiver's lowest term. It is also dead if the receiver's lowest term is
+//!    the final term, because the receiver may start no further election.
+//!
+//! 4. *The leader of a term* is recorded, to check that each term has only one leader. The model checker forgets this leader when no node can win the
+//!    term any more: no node is a candidate in the term, and no node can be in a lower term again.
+//!
+//! A test checks these rules against the Raft core, in all states of small clusters: a dead message must change nothing, and the response to it must
+//! be dead. The rules can be disabled for a run of the model checker.
 
 use quorate_core::message::{Envelope, Message};
 use quorate_core::status::Role;
@@ -48,7 +57,7 @@ enum Kind {
     VoteResponse,
     Answer,
     Word,
-    /// Pre-votes, repairs and donations. The search never drops them as having no effect.
+    /// Pre-vote, repair and donation messages. The model checker assumes that these messages can always have an effect.
     Other,
 }
 

@@ -9,7 +9,7 @@ pub struct Facts {
     pub log: u16,
     /// The node's log on disk, as a list id in `Parts`.
     pub disk: u16,
-    /// The entries that the node knows to be committed, as a list id in `Parts`.
+    /// The id of the list of entries that the node knows to be committed. `Parts::list` returns the list for this id.
     pub committed: u16,
     /// The node's current term.
     pub term: u8,

@@ -1,9 +1,11 @@
-//! The set of visited states. Each state has a 64-bit fingerprint, of which five bytes are stored.
+//! The set of states that the model checker has visited. Each state is hashed to a 64-bit fingerprint, and a hash table stores the lowest 40 bits.
 //!
-//! Two states with one fingerprint would count as one, and the successors of the second would not be explored. With n states that
-//! happens with a probability of about n² / 2^65: one in 370,000 for ten million states, one in 3,700 for a hundred million. The table
-//! identifies a fingerprint by its lowest 40 bits and by its approximate slot, which the highest bits decide. A new one is compared
-//! with a few others, so that adds n · 8 / 2^40 at most: one in 1,400 for a hundred million.
+//! The set can mistake a new state for a visited one. The model checker then does not explore the successors of the new state. With n states, this
+//! can happen in two ways:
+//!
+//! - Two states have the same fingerprint. The probability is about n² / 2^65: one in 370,000 for ten million states, and one in 3,700 for a hundred million.
+//! - Two different fingerprints have the same lowest 40 bits, and a look-up compares them. A look-up compares only a few neighbouring slots, which
+//!   the highest bits select. The probability is at most n · 8 / 2^40: one in 1,400 for a hundred million states.
 
 use std::hash::{Hash, Hasher};
 
@@ -64,7 +66,7 @@ pub enum Insert {
     New,
     /// The fingerprint was already in the set.
     Known,
-    /// The fingerprint is new, but the table is full.
+    /// The state's fingerprint is new, but was not added because the set of visited states is full.
     Full,
 }
 
@@ -93,7 +95,8 @@ impl Fingerprints {
         self.slots.len()
     }
 
-    /// Adds a fingerprint.
+    /// Adds the fingerprint (hash) of a state to the set of visited states. The result tells whether the fingerprint was added, was already known, or
+    /// did not fit.
     pub fn insert(&mut self, fingerprint: u64) -> Insert {
         let [a, b, c, d, e, ..] = fingerprint.to_le_bytes();
         let low = [a, b, c, d, e];

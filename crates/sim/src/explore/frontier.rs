@@ -12,7 +12,7 @@ pub(super) struct Frontier {
 }
 
 impl Frontier {
-    /// Adds a state.
+    /// Appends an encoded cluster state to the queue of states that wait to be explored.
     pub(super) fn push(&mut self, state: &[u8]) {
         match self.pieces.back_mut() {
             Some(piece) if piece.len() + state.len() <= PIECE_BYTES => piece.extend_from_slice(state),
@@ -35,7 +35,7 @@ impl Frontier {
         self.len
     }
 
-    /// Whether no state was added.
+    /// Whether `push` was never called on this queue.
     pub(super) fn is_empty(&self) -> bool {
         self.len == 0
     }

@@ -18,7 +18,7 @@ impl<T> Interner<T> {
         Interner { numbers: BTreeMap::new(), items: Vec::new(), prints: Vec::new(), key_bytes: 0 }
     }
 
-    /// The number of the value with this key. If the key is new, `make` creates the value.
+    /// Returns the id of the interned value that has this key. If the key is new, interns the result of `make` under the next free id.
     pub fn number(&mut self, key: &[u8], make: impl FnOnce() -> T) -> u32 {
         if let Some(number) = self.numbers.get(key) {
             return *number;

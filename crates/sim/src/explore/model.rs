@@ -214,6 +214,6 @@ fn budget_print(left: Budgets) -> u64 {
     scramble(left.packed() << 8 | BUDGET_KIND)
 }
 
-/// Tags that are mixed into fingerprints, so that a leader and a budget never have the same fingerprint.
+/// Tags that are mixed into fingerprints. They keep the fingerprint of a term's leader different from the fingerprint of any `Budgets` value.
 const LEADER_KIND: u64 = 1;
 const BUDGET_KIND: u64 = 2;

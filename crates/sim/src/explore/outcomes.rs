@@ -18,7 +18,7 @@ pub(super) struct Outcomes {
     outcomes: Vec<Outcome>,
 }
 
-/// What an event does to a node state.
+/// The result of one event on one node: the node's next state and its output, such as the messages that it sends.
 #[derive(Clone, Debug)]
 pub(super) struct Outcome {
     pub(super) to: u32,
@@ -29,10 +29,10 @@ pub(super) struct Outcome {
 }
 
 impl Outcomes {
-    /// What an event does to a node state, computed or remembered.
+    /// Returns the result of the event `code` on the node state `from`. The result is computed once and then cached.
     ///
     /// # Errors
-    /// A rule that the node breaks.
+    /// When the event makes the node violate one of its own invariants.
     pub(super) fn of(&mut self, parts: &mut Parts, from: u32, code: u32) -> Result<&Outcome, Violation> {
         if self.tried.len() <= from as usize {
             self.tried.resize(from as usize + 1, Vec::new());
@@ -120,5 +120,5 @@ const COMPACT: u32 = 9 << 16;
 const INSTALL: u32 = 10 << 16;
 const TRANSFER: u32 = 11 << 16;
 const CHANGE: u32 = 12 << 16;
-/// The estimated heap memory of one outcome: its messages and its item in `tried`.
+/// The estimated heap memory of one cached `Outcome`: the ids of its sent messages, and its element in `Outcomes::tried`.
 const OUTCOME_HEAP_BYTES: usize = 24;

@@ -16,7 +16,7 @@ use crate::explore::members;
 use crate::explore::snapshot::Snapshot;
 use crate::explore::state::State;
 
-/// All distinct parts of the states that were seen.
+/// The interned components of all cluster states that the model checker has seen: node states, messages, entries, logs, memberships and snapshots.
 #[derive(Default)]
 pub struct Parts {
     pub(super) messages: Interner<Envelope>,
@@ -28,7 +28,7 @@ pub struct Parts {
     memberships: Interner<Arc<Membership>>,
     pub(super) snapshots: Interner<Snapshot>,
     pub(super) locals: Interner<Local>,
-    /// What the rules of the cluster need to know of each node state.
+    /// For each node state in `locals`: the summary (term, vote, role, log and more) that the safety checks read.
     facts: Vec<Facts>,
 }
 

@@ -51,7 +51,8 @@ pub(super) fn check_snapshot(
     Err(Violation::safety("a snapshot covers only what is committed", what))
 }
 
-/// One leader in a term (election safety), and it holds all that was committed before (leader completeness).
+/// Checks a newly elected leader. No other node may have led the same term (election safety). The leader's log must contain all entries that were
+/// committed earlier (leader completeness).
 fn check_elected(parts: &Parts, state: &mut State, moved: Moved) -> Result<(), Violation> {
     let node = moved.node;
     let facts = parts.facts(state.nodes[node]);

@@ -38,7 +38,7 @@ pub struct Found {
     pub ended: Ended,
     /// The number of distinct states.
     pub states: u64,
-    /// The number of actions that the search followed.
+    /// The number of state transitions that the model checker explored.
     pub actions: u64,
     /// The depth of the search: the largest distance of a state from the initial state.
     pub depth: u64,
@@ -72,14 +72,14 @@ pub struct Search {
 /// The data from which the path to each state is reconstructed.
 #[derive(Default)]
 struct Origins {
-    /// For each state but the first: which of its parent's actions led to it.
+    /// For each cluster state except the initial state: the position of the action that led to it, in the action list of the preceding state.
     actions: Vec<u8>,
     /// For each state whose actions were all followed: how many new states they led to.
     children: Vec<u8>,
 }
 
 impl Search {
-    /// A search that has not begun.
+    /// Creates a breadth-first search over the states of a cluster. Call `run` to start it.
     pub fn new(bounds: Bounds, limits: Limits) -> Search {
         Search {
             model: Model::new(bounds),
@@ -176,7 +176,7 @@ impl Search {
         Ended::Complete
     }
 
-    /// Follows all actions of a state.
+    /// Tries every action that is possible in the cluster state `state`, and queues the resulting states that are new.
     fn expand(&mut self, state: &State) -> Result<(), Ended> {
         let mut actions = Vec::new();
         self.model.actions(state, &mut actions);
@@ -218,7 +218,7 @@ impl Search {
         if self.model.parts().is_full() { Err(Ended::Limit("distinct messages and logs")) } else { Ok(()) }
     }
 
-    /// Adds a state to the next level, unless it was seen.
+    /// Queues `state` for the next level of the breadth-first search, unless the search has already seen this state.
     fn note(&mut self, state: &State) -> Insert {
         let insert = self.seen.insert(self.model.fingerprint(state));
         if insert == Insert::New {
@@ -266,7 +266,7 @@ impl Search {
         path
     }
 
-    /// Updates the peak memory. `level` is the size in bytes of the unexpanded rest of the current level.
+    /// Updates the peak memory of the breadth-first search. `level` is the size in bytes of the states that are still queued at the current depth.
     fn count_bytes(&mut self, level: usize) {
         let origins = self.origins.as_ref();
         let origins = origins.map_or(0, |kept| kept.actions.capacity() + kept.children.capacity());

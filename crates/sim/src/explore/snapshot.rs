@@ -19,7 +19,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The snapshot of a node in `term` that has applied `covered`, which must not be empty.
+    /// Builds a snapshot of the applied entries `covered`, which must not be empty. `term` is the node's current term.
     pub(super) fn of(covered: &[Entry], term: Term) -> Snapshot {
         let last = covered.last().expect("a snapshot covers something");
         let (membership_index, membership) =

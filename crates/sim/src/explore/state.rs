@@ -24,10 +24,10 @@ pub struct Budgets {
 }
 
 impl Budgets {
-    /// All budgets packed into one number, with four bits each.
+    /// Packs the remaining counts of all kinds of action (proposals, crashes and so on) into one number, with four bits for each count.
     ///
     /// # Panics
-    /// If a budget is larger than [`BUDGET_MAX`].
+    /// If a count does not fit in four bits. Counts up to [`BUDGET_MAX`] always fit.
     pub fn packed(self) -> u64 {
         let Budgets { proposals, crashes, heartbeats, silences, campaigns, .. } = self;
         let Budgets { snapshots, installs, transfers, changes, .. } = self;
@@ -56,7 +56,8 @@ impl Budgets {
     }
 }
 
-/// The state of the whole cluster. Its numbers are the ids of parts interned in [`crate::explore::model::Model`].
+/// The state of the whole cluster. Node states, messages, snapshots and lists of entries are stored as ids. [`crate::explore::model::Model`] maps
+/// each id to its value.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     /// The state of each node, in order of their ids.
@@ -65,7 +66,7 @@ pub struct State {
     pub messages: Vec<u16>,
     /// The sorted ids of the snapshots taken so far. Any node may receive any of them at any time.
     pub snapshots: Vec<u16>,
-    /// All entries that were ever committed anywhere: the number of a list of entries.
+    /// The id of the interned list of all entries that any node has committed so far.
     pub committed: u16,
     /// The leader of each term, from term 1 on; 0 if there was none.
     pub leaders: Vec<u8>,
@@ -170,7 +171,7 @@ impl Reader<'_> {
     }
 }
 
-/// How large each budget may be.
+/// The maximum value of a field of `Budgets`. Each field limits how often one kind of action, such as a crash, may happen.
 pub const BUDGET_MAX: u8 = 14;
 /// How many messages may be in flight at once. A state with more ends the search.
 pub const MESSAGES_MAX: usize = 200;

@@ -1,4 +1,4 @@
-//! Constants of a search: the nodes, their connections, and the possible requests of operators.
+//! The fixed settings of the cluster that the model checker explores: its nodes, their connections, and the requests that operators may make.
 
 use quorate_core::entry::Membership;
 use quorate_core::membership::Change;
@@ -80,7 +80,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// No operator asks for a change.
+    /// No membership change is allowed.
     pub const NONE: Changes =
         Changes { learner: false, voter: false, replace: false, promote: false, remove: false };
     /// All kinds of membership change are allowed.

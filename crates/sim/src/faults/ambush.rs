@@ -43,7 +43,8 @@ enum Trap {
     Companion,
 }
 
-/// The extra conditions (traps) that the fault `Ambush` may add, each with its probability in thousandths and the name of its counter.
+/// The complications, such as clock drift, that the fault `Ambush` may add when it isolates a leader. Each row holds the complication, its
+/// probability in thousandths, and the name of its coverage counter.
 const TRAPS: [(Trap, u64, &str); 10] = [
     (Trap::BareQuorum, 500, "ambush: only a bare quorum promised"),
     (Trap::ClocksApart, 500, "ambush: clocks apart"),
@@ -57,7 +58,7 @@ const TRAPS: [(Trap, u64, &str); 10] = [
     (Trap::Companion, 200, "ambush: a node stays with the leader"),
 ];
 
-/// The names of the ambush counters that must be hit at least once over many runs.
+/// The names of the coverage counters of the fault `Ambush`. Each counter must be hit at least once over many runs.
 pub(crate) fn expected() -> impl Iterator<Item = &'static str> {
     TRAPS.iter().map(|(_, _, name)| *name).chain([ELECTED, WRITTEN])
 }
@@ -132,7 +133,7 @@ impl Ambush {
         Some(ambush)
     }
 
-    /// Chooses the traps, the minimal quorum, the successor, and the follower that stays with the leader.
+    /// Chooses the complications of this fault (`traps`), and the nodes for the fields `bare`, `successor`, `companion` and `rest`.
     fn cast(&mut self, scene: &mut Scene, mut voters: Vec<NodeId>, quorum: usize) {
         let leaves_quorum = voters.len() > quorum;
         for (trap, per_mille, name) in TRAPS {
@@ -185,8 +186,8 @@ impl Ambush {
             lasts_us += promise_us * 5 / 4;
         }
         if self.has(Trap::LateWord) {
-            // Isolate the leader about when it regains its lease: the transfer times out after one election timeout, and the next
-            // heartbeat round renews the lease.
+            // Start a leadership transfer that will fail. The leader gives up its lease, aborts the transfer after one election timeout, and regains
+            // the lease with the next heartbeat round. Schedule the leader's isolation for approximately that moment.
             let heartbeat_us = scene.profile.limits.heartbeat_ticks * TICK_US;
             let given_up_us = promise_us * 1000 / FAST_PER_MILLE + 2 * TICK_US;
             lasts_us = given_up_us + heartbeat_us / 2 + self.rng.below(heartbeat_us);
@@ -214,7 +215,8 @@ impl Ambush {
                 return false;
             }
             if self.has(Trap::Restart) {
-                // The voter must reconnect before the isolation. Otherwise it waits for the leader's handshake until the lease is over.
+                // Restart one voter, and let it reconnect before the leader is isolated. A restarted node delays voting while it waits for handshakes
+                // with the other voters. Without the leader's handshake, this delay would outlast the lease, and the restart would test nothing.
                 self.traps.retain(|trap| *trap != Trap::Restart);
                 members.get_mut(&self.bare[0]).expect("it plays a part").crash(scene, false);
                 scene.after(1, Event::Restart(self.bare[0]));

@@ -128,7 +128,7 @@ fn leaders_lie(rng: &mut Rng, last: EntryId) -> Message {
     Message::AppendRequest { prev: last, entries, commit: Index(next) }
 }
 
-/// A random Raft message. The caller sends it with a term so high that the receiver refuses it.
+/// A random Raft message. The caller sends it with a term above the highest term that a node accepts (`Raft::term_max`), so the receiver refuses it.
 fn any(rng: &mut Rng, last: EntryId) -> Message {
     match rng.below(8) {
         0 => Message::Heartbeat {

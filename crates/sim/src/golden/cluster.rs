@@ -71,7 +71,7 @@ pub(super) struct Running {
     written: Vec<Write>,
     /// The last entry applied.
     pub(super) applied: Applied,
-    /// The newest members that were applied, with the index of the entry that names them.
+    /// The index of the last applied membership entry, and the membership in that entry.
     pub(super) members: (Index, Arc<Membership>),
 }
 
@@ -432,7 +432,7 @@ impl Cluster {
         self.turn(id, Vec::new())
     }
 
-    /// Delivers the matching messages that are under way now.
+    /// Delivers the messages that are now in flight and match `filter`.
     pub(super) fn deliver(&mut self, filter: &Filter) -> Result<(), String> {
         for flying in self.wire.take(filter) {
             self.arrive(&flying)?;

@@ -26,7 +26,8 @@ impl Member {
     pub fn start_copy(&mut self, scene: &mut Scene) -> Result<(), Violation> {
         let Some(running) = self.running.as_ref().filter(|_| self.older.is_none()) else { return Ok(()) };
         let Some(DiskCopy { disk, start_shown }) = self.copy.take() else { return Ok(()) };
-        // If the copy holds a start id that no peer had seen, both processes may use it. Peers cannot tell them apart (docs/backups.md).
+        // Do not start a second process on the disk copy if it would use the same start id as the running process. Peers could not tell the two
+        // processes apart. This happens if the disk was copied before any peer had seen that start id (docs/backups.md).
         if store::next_start(&disk, self.node) == Some(running.start_id()) {
             return Ok(());
         }
@@ -69,7 +70,7 @@ impl Member {
         self.older.as_deref_mut().filter(|older| older.lives(life))
     }
 
-    /// The older process, if `peer` is connected with it.
+    /// If two processes run as this node and `peer` is connected to the older process, returns that process.
     pub(super) fn older_for(&mut self, scene: &Scene, peer: NodeId) -> Option<&mut Member> {
         let older = self.older.as_deref_mut()?;
         let life = older.running.as_ref()?.life();
@@ -98,7 +99,7 @@ impl Member {
         }
     }
 
-    /// Runs `work` on the older process if `life` identifies that process. Otherwise returns `work` to the caller.
+    /// If two processes run as this node and `life` identifies the older process, runs `work` on that process. Otherwise returns `work` to the caller.
     pub(super) fn on_work_of_older(
         &mut self,
         scene: &mut Scene,
@@ -136,7 +137,7 @@ impl Member {
         }
     }
 
-    /// The older process has ended.
+    /// If this node has two processes, removes the older process, so that only the newer process remains.
     pub(super) fn end_older(&mut self, scene: &mut Scene) {
         if self.older.take().is_some() {
             self.end_double(scene);

@@ -1,5 +1,8 @@
-//! The warnings that a node on an older copy of its disk has received, as the simulator saw them on the wire and in the handshakes. A warned node
-//! must notice that it is behind. A node without a warning may vote only after it has waited for its peers (`crates/core/src/behind.rs`).
+//! Checks the behaviour of a node that runs on an older copy of its disk. A peer can warn the node that its disk is outdated, in a handshake or a
+//! heartbeat. The simulator records these warnings.
+//!
+//! After a warning, the node must notice that it has lost data. Without a warning, the node may vote, but only after it has waited for its peers
+//! (`crates/core/src/behind.rs`).
 
 use std::collections::BTreeSet;
 
@@ -21,7 +24,7 @@ pub(super) struct Greeted {
     accepted_by: BTreeSet<NodeId>,
     /// Whether the node was warned that its disk is outdated: by a refused handshake, or by a heartbeat that refers to an entry that it has lost.
     is_told: bool,
-    /// Whether the node has marked itself as behind since the last warning.
+    /// Whether the node has marked itself as behind since a peer last warned it that its disk is outdated.
     has_reacted: bool,
     /// Set if a heartbeat in the current turn shows that the node has lost an acknowledged entry: the heartbeat's term, and the entry.
     lost: Option<(Term, EntryId)>,
@@ -61,11 +64,11 @@ impl Greeted {
         Err(Violation::safety("a node notices that it lacks what a leader has counted", what))
     }
 
-    /// Judges an unsafe vote by a node that runs on an older copy of its disk. Returns true if the node had no way to detect the
-    /// older copy. Returns false if the node has detected it; the node then never sends the vote.
+    /// Called when a node is about to store a vote that is unsafe, because the node runs on an older copy of its disk. Returns true if the node could
+    /// not know that its disk is outdated. Returns false if the node has already marked itself as behind.
     ///
     /// # Errors
-    /// When the node votes although it was warned, or without waiting for its peers.
+    /// When the node votes although a peer has warned it about its outdated disk, or when it votes without waiting for its peers after its start.
     pub(super) fn is_unaware(
         &self,
         scene: &Scene,
@@ -76,7 +79,8 @@ impl Greeted {
             return Ok(false);
         }
         let what = || format!("{} votes for {candidate} in {term}: {}", raft.node(), raft.status());
-        // A node that has caught up has all its entries again. But it cannot learn of its old votes in terms that its leader has not reached.
+        // A node that has recovered its lost entries is not blamed for an unsafe vote. Before the data loss, it may have voted in a term higher than
+        // the current leader's term, and it cannot recover that vote.
         let has_caught_up = self.has_reacted && !scene.checks.is_older_copy(raft.node());
         if self.is_told && !has_caught_up {
             let rule = "a node that holds less than it acknowledged does not vote";

@@ -67,7 +67,8 @@ const VOTER: Changes = Changes { voter: true, ..Changes::NONE };
 const REPLACE: Changes = Changes { replace: true, ..Changes::NONE };
 const LEARNER: Changes = Changes { learner: true, promote: true, ..Changes::NONE };
 
-/// Snapshots, transfers and changes of members, each alone (thesis 5, 3.10, 4). The state counts are exact.
+/// Explores all states of small clusters with snapshots, leadership transfers or membership changes (thesis 5, 3.10, 4). Each search must visit
+/// exactly the expected number of states.
 #[test]
 fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
@@ -103,7 +104,8 @@ fn an_entry_of_an_older_term_on_a_majority_may_be_replaced_and_is_not_committed(
     assert_eq!((found.ended, found.states, found.depth), (Ended::Complete, 70_170, 40));
 }
 
-/// Searches with and without dropping messages that have no effect. Apart from those messages, both searches must visit the same states.
+/// Runs the state search twice: one search drops messages that can have no effect, and the other keeps them. Both searches must visit the same
+/// states, if those messages are ignored in the comparison.
 fn check_nothing_is_missed(bounds: Bounds) {
     let mut whole = Search::new(Bounds { forgets_dead: false, ..bounds }, LIMITS);
     let (mut states, mut all) = (Vec::new(), BTreeSet::new());
@@ -163,7 +165,8 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
     check_nothing_is_missed(led(3, 2, once(ONE_TRANSFER)));
     check_nothing_is_missed(changing(led(3, 1, ONE_CHANGE), 0, REMOVE));
     check_nothing_is_missed(changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE));
-    // These budgets allow one crash but no election, so the `TimeoutNow` that a removed leader sends stays in flight.
+    // Allow one crash but no election. A removed leader sends `TimeoutNow`, which would start an election. So the search cannot deliver that message,
+    // and it stays in flight.
     let unheard = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
     check_nothing_is_missed(changing(led(3, 2, unheard), 0, REMOVE));
     check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, VOTER));
@@ -211,7 +214,8 @@ mod planted {
     use super::{LEARNER, LIMITS, ONE_CHANGE, ONE_SNAPSHOT, REMOVE, VOTER};
     use super::{at_figure_8, bounds, changing, led, staying};
 
-    /// Checks that the search finds `bug` by `rule`, in the same number of steps with and without dropping messages that have no effect.
+    /// Plants `bug`, and checks that the state search reports a violation of `rule`. The search runs twice: once it drops messages that have no
+    /// effect, and once it keeps them. Both runs must reach the violation in the same number of steps.
     fn check(bug: Bug, bounds: Bounds, rule: &str) {
         let found = [true, false].map(|forgets_dead| {
             plant(Some(bug));

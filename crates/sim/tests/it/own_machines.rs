@@ -22,7 +22,7 @@ enum Mistake {
     ReplyOfItsOwn,
     /// The state differs between instances of the state machine, but no reply shows the difference.
     StateOfItsOwn,
-    /// The snapshot leaves out the number of commands, which replies show.
+    /// The snapshot omits the command counter. Every reply contains that counter, so a restored state machine gives wrong replies.
     HalfASnapshot,
     /// The state machine fails to restore any snapshot.
     NoRestore,
@@ -47,11 +47,11 @@ struct Jar {
     coins: u64,
     commands: u64,
     secret: u64,
-    /// When the jar is emptied next; 0 before the first command. The timer repeats for ever.
+    /// The time of the state machine's repeating timer, which resets `coins`. It is 0 until the first command.
     empty_at_ms: u64,
 }
 
-/// Puts coins into the jar.
+/// The command of the test state machine `Jar`: adds `coins` to its total.
 #[derive(Debug)]
 struct Put {
     coins: u64,
@@ -209,7 +209,8 @@ fn one_node_alone_is_held_against_the_log() {
 
 #[test]
 fn what_a_snapshot_leaves_out_is_caught() {
-    // The bug shows when a node restarts or installs a snapshot, or when the final check restores a state machine.
+    // An incomplete snapshot can be detected at three points: at a restart, when a node installs a snapshot, or when the final check restores a state
+    // machine. So any of these rules may be the first to break.
     let failure = check(Mistake::HalfASnapshot, 11, "");
     let rules = [
         "a restored machine goes on as the one that wrote",

@@ -100,8 +100,8 @@ fn a_hostile_member_stops_nobody() {
     assert!(sum.answered_faulty > 100, "the others go on serving: {sum:?}");
 }
 
-/// Q01: nodes are put back to older copies of their disks, or a second process starts on such a copy, while nodes also lose their power and links fail. Every write that was acknowledged
-/// stays, and every node that a reachable peer could warn gives no vote until it has caught up.
+/// Q01: nodes restart on older copies of their disks, or a second process starts on such a copy. Power losses and link failures happen too. No
+/// acknowledged write may be lost. If a peer tells a node that its disk is outdated, the node must not vote until it has caught up.
 #[test]
 fn older_copies_of_disks_lose_nothing() {
     let mut sum = quorate_sim::world::Report::default();

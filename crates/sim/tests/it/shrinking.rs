@@ -9,7 +9,8 @@ use quorate_sim::shrink::{Failure, Shrunk, fewer, shrink};
 use quorate_sim::trace::TraceMode;
 use quorate_sim::world::DRILL_FAULT;
 
-/// Shrinks a fake run with five nodes, eight clients, 64 faults and no default settings. `fails` decides which variants of the run fail.
+/// Tests `shrink` without running a simulation: `fails` decides whether a variant of the run fails. The initial run has five nodes, eight clients and
+/// 64 faults, and every setting differs from its default.
 fn check(runs_max: u64, fails: impl Fn(&Recipe) -> bool) -> Shrunk {
     let failing = |recipe: &Recipe| Failure {
         nodes: recipe.nodes.unwrap_or(5),

@@ -85,7 +85,8 @@ async fn a_node_refuses_wrong_certificates() {
         (caller(&ours, two.clone(), now + DAY..=now + 2 * DAY), "not valid yet"),
         (caller(&other, two.clone(), from_now(DAY)), "has not signed"),
         (ClientTls::open(&without).expect("only the authority"), "shows no certificate"),
-        // On the peer port, TLS also accepts a client certificate. The transport then refuses that certificate, because it has no node id.
+        // On the peer port, the TLS layer also accepts a certificate that was issued to an API client and not to a node. The transport refuses that
+        // certificate later, because it has no node id.
         (caller(&ours, Holder::Client("alice".into()), from_now(DAY)), "accepted client alice"),
     ];
     for (caller, words) in cases {

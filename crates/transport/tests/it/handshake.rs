@@ -1,4 +1,4 @@
-//! Handshake messages byte by byte, and the answers to each kind of caller.
+//! Tests the encoding and decoding of handshake messages, and which connecting nodes a handshake accepts or refuses.
 
 use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{

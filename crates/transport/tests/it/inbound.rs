@@ -260,7 +260,7 @@ async fn what_lies_in_the_inbox_of_one_connection_is_bounded_in_bytes() {
     two.stopped().await;
 }
 
-/// A silent caller is closed after the time limit of the handshake.
+/// The listener closes a connection that sends nothing, when the handshake timeout expires.
 #[tokio::test(start_paused = true)]
 async fn a_silent_caller_is_closed() {
     let two = Node::new(identity(2), config());

@@ -14,7 +14,7 @@ impl Drop for Process {
     }
 }
 
-/// The example itself.
+/// The source code of the `counter` example.
 const SOURCE: &str = include_str!("../../src/main.rs");
 
 #[test]
@@ -31,7 +31,8 @@ fn the_example_has_at_most_forty_lines_and_stands_in_the_readme() {
 #[test]
 fn three_counters_agree() {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    // No process connects from this host, so these ports stay free until the counters start. Some systems lack the host; they use localhost.
+    // No outgoing connection uses 127.77.0.1 as its source address, so the ports chosen here stay free until the nodes start. On systems without that
+    // address, use localhost.
     let own = Ipv4Addr::new(127, 77, 0, 1);
     let host = if TcpListener::bind((own, 0)).is_ok() { own } else { Ipv4Addr::LOCALHOST };
     let listeners: Vec<TcpListener> =

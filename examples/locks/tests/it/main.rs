@@ -1,4 +1,4 @@
-//! The lock service as a user runs it.
+//! Runs the `locks` example as a process and checks its output.
 
 use std::process::Command;
 

@@ -17,7 +17,7 @@ pub struct History {
 /// One operation on one object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// The logical process that called.
+    /// The logical process (a client) that called this operation.
     pub process: u64,
     /// The object on which the operation was called.
     pub object: Object,
@@ -29,7 +29,7 @@ pub struct Operation {
     pub answered: Option<Answered>,
 }
 
-/// An answer with its time.
+/// The answer to a client's operation, and the logical time at which the client received it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered {
     /// The logical time of the answer: its position among all calls and answers.
@@ -54,13 +54,13 @@ pub enum Kind {
     Register,
     /// A list that grows at its end; empty at first. No value is appended twice.
     List,
-    /// A number that is added to, modulo 2^64; 0 at first.
+    /// A counter that starts at 0. Additions wrap around at 2^64.
     Counter,
     /// An instance of the built-in machine `lifecycle`; not created at first.
     Instance,
 }
 
-/// A call on an object.
+/// The kind and the arguments of an operation that a client calls on a register, list, counter or instance.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Call {
     /// Reads an object of any kind.

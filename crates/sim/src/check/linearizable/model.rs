@@ -27,7 +27,7 @@ impl Fingerprint {
 }
 
 impl State {
-    /// The state of a new object.
+    /// Returns the initial state of a register, list, counter or instance, as selected by `kind`.
     pub fn first(kind: Kind) -> State {
         match kind {
             Kind::Register | Kind::Counter => State::Number(0),

@@ -16,9 +16,10 @@ pub struct Shape {
     pub clients: u64,
     /// The number of objects, at least 1. The kinds of object are assigned in rotation.
     pub objects: u64,
-    /// The number of operations with an unknown outcome, of 1,000. Half of them take effect, now or much later.
+    /// The probability, in units of 1/1,000, that the outcome of a generated operation is unknown. Half of these operations still take effect,
+    /// possibly much later.
     pub unknown_per_mille: u64,
-    /// Operations that are refused, of 1,000.
+    /// The probability, in units of 1/1,000, that a generated operation is refused.
     pub refused_per_mille: u64,
 }
 

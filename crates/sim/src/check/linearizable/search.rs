@@ -61,7 +61,8 @@ pub fn judge(history: &History, steps_max: u64) -> (Verdict, Effort) {
         match verdict {
             Verdict::Linearizable => {}
             Verdict::Broken { .. } => return (verdict, effort),
-            // Another object may still prove the history wrong.
+            // The search gave no verdict for this object. Continue, because the operations on another object may still show that the history is not
+            // linearizable.
             Verdict::Undecided { .. } => undecided = undecided.or(Some(verdict)),
         }
     }
@@ -186,8 +187,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The first operation at or after `from` that can extend the order, and the resulting state. The operation must have been called
-    /// before the earliest answer among the operations that are not ordered yet.
+    /// Finds the first operation, from position `from` on, that can come next in the linearization. Returns the operation and the state after it. An
+    /// operation cannot come next if it was called after the answer to an operation that is not linearized yet.
     fn candidate(&mut self, state: State, from: usize) -> Option<(usize, State)> {
         let horizon = self.line.horizon(&self.operations);
         let mut at = if from < self.answered_len { self.line.call_from(from) } else { None };

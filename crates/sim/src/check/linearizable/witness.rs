@@ -1,5 +1,5 @@
-//! Linearizable reads by a witness (thesis 6.4): the log's order is the order of the writes, so no search is needed. A read
-//! that begins after a write was acknowledged, or after another read returned, must show a state at least as new.
+//! Checks that reads are linearizable (thesis 6.4). The log gives the order of the writes, so the check only compares log indexes. A read must see
+//! every write that was acknowledged before the read began. It must also see a state at least as new as that of every read that had returned by then.
 
 use quorate_core::types::Index;
 

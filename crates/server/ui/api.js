@@ -32,14 +32,14 @@ export async function ask(path, body, patience = 10_000) {
 }
 
 async function send(path, request) {
-  let answer;
+  let answer, text;
   try {
     answer = await fetch(path, { ...request, signal: AbortSignal.timeout(12_000) });
+    text = await answer.text();
   } catch {
-    throw new Missing("This node does not answer: it may be stopped. The page goes on when it is back.");
+    throw new Missing("This node does not answer: it may be stopped. The page continues when the node is back.");
   }
   const type = answer.headers.get("content-type") ?? "";
-  const text = await answer.text();
   if (!type.includes("json")) return text;
   const value = JSON.parse(text, exact);
   if (answer.status === 401) throw new Refused(value.detail);

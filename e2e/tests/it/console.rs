@@ -156,8 +156,10 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     browser.wait("document.querySelector('[data-event=pay] input')").expect("a field for the payload");
     browser.value("document.querySelector('[data-event=pay] input').focus()").expect("the focus");
     browser.type_text("30").expect("a number");
-    let lose = "{ const real = fetch; let lost = false; window.fetch = async (path, options) => { const answer = await real(path, options);\
-                if (options?.method === 'POST' && !lost) { lost = true; throw new TypeError('lost'); } return answer; }; }";
+    // The first answer to the proposal is lost, and the second answer breaks off after its headers. The page must retry both times.
+    let lose = "{ const real = fetch; let posts = 0; window.fetch = async (path, options) => { const answer = await real(path, options);\
+                if (options?.method !== 'POST' || ++posts > 2) return answer; if (posts === 1) throw new TypeError('lost');\
+                return new Response(new ReadableStream({ start: (body) => body.error(new TypeError('cut')) }), answer); }; }";
     browser.value(lose).expect("a function");
     browser.press_enter().expect("a key");
     let outcome = "document.querySelector('[role=status] p.good, [role=status] p.bad')?.innerText";

@@ -34,7 +34,7 @@ export interface Instance {
   index: number;
 }
 
-/** A row of a list. */
+/** A summary of one instance, as returned by `Client.list`. */
 export interface Row {
   id: string;
   state: string;
@@ -62,7 +62,7 @@ export interface Event {
   data?: Record<string, unknown>;
 }
 
-/** One line of a batch: a proposal with `event` or `to`, or without both a creation. */
+/** One request in a batch for `proposeAll`. If `event` or `to` is set, the request is a proposal. Otherwise it creates the instance. */
 export interface Line {
   machine: string;
   id: string;

@@ -19,7 +19,7 @@ const newKey = () => globalThis.crypto.randomUUID();
 // Codes of errors before anything was sent.
 const NOT_SENT = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
 
-/** Refuses misspelt options: an ignored `revison` would take the protection away. */
+/** Throws on unknown option names. If a typo such as `revison` were ignored, the proposal would be sent without the revision check. */
 function check(options, ...names) {
   if (typeof options !== "object" || options === null) throw new TypeError(`options are an object with: ${names.join(", ")}`);
   for (const name of Object.keys(options)) {
@@ -102,7 +102,7 @@ export class Client {
     return (await this.#call("GET", `/v1/machines/${quoted(machine)}/count`)).states;
   }
 
-  /** Moves the instance that has been in a state for the longest time. Waits for one, at most `waitMs`. Returns null if there is none. */
+  /** Proposes `event` to the instance that has been in `state` the longest. Waits up to `waitMs` for an instance in that state. Returns null if there is none. */
   async take(machine, state, event, options = {}) {
     const { waitMs = 0, where, data } = check(options, "waitMs", "where", "data");
     if (!Number.isFinite(waitMs)) throw new TypeError(`waitMs is a number of milliseconds, and not ${waitMs}`);
@@ -125,7 +125,7 @@ export class Client {
     for (let failures = 1; ; failures++) {
       const silence = new AbortController();
       let timer;
-      // A node that lives sends its position from time to time.
+      // A healthy node sends data regularly, even if nothing changes. Abort the connection after 15 seconds without data.
       const expect = () => {
         clearTimeout(timer);
         timer = setTimeout(() => silence.abort(), 15_000);
@@ -155,7 +155,7 @@ export class Client {
         }
       } catch (error) {
         if (error instanceof QuorateError) throw error;
-        // Without a position the changes between two attempts would be lost unnoticed.
+        // Without a position in the change feed, a reconnect silently skips the changes made in the meantime. So in this case, try each endpoint only once.
         if (position === undefined && failures >= this.#endpoints.length) {
           throw new QuorateError("no_answer", `no node gives the feed: ${error.cause?.message ?? error.message}`);
         }
@@ -226,7 +226,7 @@ function problemOf(text) {
     const { code, detail, hint, fate, faults } = JSON.parse(text);
     if (code && fate) return new QuorateError(code, detail, hint, fate, faults);
   } catch {
-    // It comes from another program.
+    // The response body is not a JSON object, so it was not sent by Quorate.
   }
   return new QuorateError("no_answer", "this is no answer of Quorate", "", "unknown");
 }

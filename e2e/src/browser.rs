@@ -1,4 +1,4 @@
-//! Headless Chromium, driven over a pipe (the Chrome DevTools Protocol). *Knows nothing of* the pages.
+//! Controls a headless Chromium browser over a pipe, with the Chrome DevTools Protocol. This module knows nothing of the web pages under test.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;

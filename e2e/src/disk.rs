@@ -1,4 +1,5 @@
-//! Small file systems for the data of nodes: in memory, or on a loop device whose power can be cut. *Knows nothing of* their content.
+//! Small file systems for the data folders of test nodes. Each file system is in memory or on a loop device. On a loop device, a test can simulate a
+//! power loss. This module knows nothing of the stored files.
 
 use std::fs::File;
 use std::io::Write;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::BOUND;
 
-/// Why this machine does not permit a fault.
+/// The reason why a test cannot inject a fault on the computer on which it runs.
 #[derive(Debug)]
 pub struct NotPermitted(pub String);
 
@@ -81,7 +81,7 @@ pub enum DiskFault {
     Full,
 }
 
-/// `strace` attached to a process. Dropping it detaches it and ends the fault.
+/// An `strace` process that injects a disk fault into another process. Dropping the `Tracer` detaches `strace` and stops the injection.
 pub struct Tracer {
     strace: Child,
 }

@@ -28,7 +28,7 @@ pub enum Rule {
     Slow {
         /// The latency that is added to all bytes.
         delay: Duration,
-        /// The number of bytes per second, at least 1.
+        /// The maximum rate at which the proxy forwards data, in bytes per second. Must be at least 1.
         bytes_per_second: u32,
     },
     /// The proxy holds the sender's bytes back until the test sets a different `Rule`.
@@ -107,7 +107,7 @@ impl Wire {
         self.lock().lost_bytes
     }
 
-    /// Closes all connections that use this wire, in both directions.
+    /// Closes all proxied TCP connections between the two nodes of this `Wire`. Both directions of each connection are closed.
     pub fn reset(&self) {
         self.lock().connections.iter().filter_map(Weak::upgrade).for_each(|connection| connection.close());
     }
@@ -222,9 +222,9 @@ fn write(mut to: TcpStream, queued: &Receiver<(Instant, Vec<u8>)>, wire: &Wire, 
     let _ = to.shutdown(Shutdown::Write);
 }
 
-/// All wires between the nodes of a cluster; nodes are counted from 0.
+/// The proxied network between all nodes of a test cluster. Nodes are numbered from 0.
 pub struct Mesh {
-    /// The wires, indexed by sender, then by receiver.
+    /// The one-way network paths between the nodes. `wires[a][b]` carries the bytes from node `a` to node `b`.
     wires: Vec<Vec<Arc<Wire>>>,
     /// The proxies, indexed by the connecting node, then by the called node; `None` where both are the same node.
     proxies: Vec<Vec<Option<Proxy>>>,

@@ -96,7 +96,7 @@ class Client:
         self._token = token or os.environ.get("QUORATE_TOKEN")
         certs = certs or os.environ.get("QUORATE_CERTS")
         self._tls = ssl.create_default_context(cafile=os.path.join(certs, "ca.crt") if certs else None)
-        # Each with its host and port, and whether the connection is encrypted.
+        # Each endpoint is a pair: the text "host:port", and a flag that is true if the connection uses TLS.
         self._endpoints = [_endpoint(one.strip(), certs is not None) for one in named.split(",") if one.strip()]
         for host, encrypted in self._endpoints:
             if self._token and not encrypted and host.rsplit(":", 1)[0] not in ("localhost", "127.0.0.1", "[::1]"):
@@ -213,7 +213,8 @@ class Client:
                         data = None
             except (OSError, http.client.HTTPException) as error:
                 failures += 1
-                # Without a position the changes between two attempts would be lost unnoticed.
+                # Without a position in the change feed, the client silently misses all changes until it has reconnected. To keep this gap short, give
+                # up after each endpoint has failed once.
                 if position is None and failures >= len(self._endpoints):
                     raise QuorateError("no_answer", f"no node gives the feed: {error}") from None
             finally:

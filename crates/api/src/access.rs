@@ -115,7 +115,7 @@ fn check_word(text: &str) -> Result<(), &'static str> {
     if !(1..=WORD_BYTES_MAX).contains(&text.len()) {
         Err("does not have 1 to 64 characters")
     } else if !text.bytes().all(fits) {
-        Err("has other characters than ASCII letters, digits, `.`, `-` and `_`")
+        Err("has characters other than ASCII letters, digits, `.`, `-` and `_`")
     } else {
         Ok(())
     }

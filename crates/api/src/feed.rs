@@ -20,7 +20,7 @@ pub struct Event<D = Map<String, Value>> {
     /// The id of the instance. Absent if the event is about the machine itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The change, as in the history of the instance.
+    /// The change that this event reports. It has the same format as a record in the history of an instance.
     #[serde(flatten)]
     pub record: HistoryRecord<D>,
 }

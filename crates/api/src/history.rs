@@ -8,8 +8,8 @@ use crate::signed::Proof;
 
 /// One page of an instance's history, oldest record first.
 ///
-/// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object.
-/// The registry (the state machine) uses unparsed JSON text, because it cannot apply commands while it answers a query, and parsing takes time.
+/// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state machine returns unparsed JSON text, because parsing
+/// there would delay the commands that wait to be applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryPage<D = Map<String, Value>> {
     /// The name of the machine.
@@ -28,7 +28,7 @@ pub struct HistoryPage<D = Map<String, Value>> {
     pub next: Option<u64>,
 }
 
-/// One record of a history.
+/// One record in the history of an instance, for example a transition or a rejected proposal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryRecord<D = Map<String, Value>> {
     /// The kind of this history record, with its details: for example the creation of the instance, a transition, or a rejected proposal.
@@ -38,7 +38,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     pub revision: u64,
     /// The version of the machine definition that was used.
     pub version: u64,
-    /// The index of the log entry that caused the record.
+    /// The index of the Raft log entry that produced this history record.
     pub index: u64,
     /// The term of the log entry at `index`.
     pub term: u64,
@@ -58,7 +58,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     pub signed: Option<Proof>,
 }
 
-/// The kinds of records.
+/// The kind of a record in the history of an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum HistoryKind {
@@ -67,7 +67,7 @@ pub enum HistoryKind {
         /// The initial state.
         to: String,
     },
-    /// A transition.
+    /// A proposal was accepted, and the instance made a transition.
     Committed {
         /// The name of the event. If the proposal named a target state, the event that was chosen for it.
         event: String,

@@ -28,7 +28,7 @@ pub struct Instance {
     pub version: u64,
     /// The current state of the instance.
     pub state: String,
-    /// 1 at the creation, one more for each transition.
+    /// The revision of the instance. It starts at 1, and each transition increases it by 1.
     pub revision: u64,
     /// The events that have a transition from the current state, sorted by name. Ignored events are not listed.
     pub allowed: Vec<String>,

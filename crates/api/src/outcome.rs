@@ -271,7 +271,7 @@ impl RejectionCode {
         self as u8
     }
 
-    /// The code with this number.
+    /// Converts a number stored in the log or in a snapshot back to its rejection code. Returns `None` if the number is unknown.
     pub fn from_number(number: u8) -> Option<RejectionCode> {
         RejectionCode::TABLE.get(usize::from(number)).map(|(code, ..)| *code)
     }
@@ -298,7 +298,7 @@ pub enum Creation {
 }
 
 impl Creation {
-    /// The HTTP status and the exit code of the answer to a creation.
+    /// Returns the HTTP status and the command line's exit code for this outcome of creating an instance.
     pub const fn meaning(&self) -> Meaning {
         match self {
             Creation::Created(_) => of(201, Exit::Ok),

@@ -103,7 +103,7 @@ pub enum ProblemCode {
     NoLeader,
     /// The node is stopping or has stopped.
     Stopping,
-    /// The node is not ready; the problem lists the failed checks.
+    /// The node is not ready to serve the request. If a health probe returns this error, `Problem::checks` lists the failed health checks.
     NotReady,
     /// There was no answer in time: the outcome is unknown.
     TimedOut,

@@ -18,7 +18,7 @@ pub struct SignedText {
     pub purpose: String,
     /// The cluster id, from the answer to `PUT /v1/principals/{name}/key`.
     pub cluster: String,
-    /// The principal that signs.
+    /// The name of the principal (a user or program) that signs the proposal.
     pub by: String,
     /// The name of the machine.
     pub machine: String,

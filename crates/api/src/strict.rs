@@ -65,7 +65,7 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
                     level.has_key = true;
                     level.key.clone_from(&key);
                     if !level.keys.insert(key) {
-                        let what = "the key is there twice; which value is meant?".to_owned();
+                        let what = "duplicate key; send each key only once".to_owned();
                         return Err(JsonFault { path: path(&open), what });
                     }
                 }
@@ -76,8 +76,8 @@ pub fn check_json(text: &str) -> Result<(), JsonFault> {
                 let number = &text[at..at + len];
                 let is_whole = !number.contains(['.', 'e', 'E']);
                 if is_whole && number.parse::<i64>().is_err() && number.parse::<u64>().is_err() {
-                    let what =
-                        "the number fits no 64 bits and would be rounded; send it as a text".to_owned();
+                    let what = "the number does not fit in 64 bits and would be rounded; send it as a string"
+                        .to_owned();
                     return Err(JsonFault { path: path(&open), what });
                 }
                 at += len;
@@ -156,11 +156,11 @@ mod tests {
     fn a_key_that_is_there_twice_and_a_number_that_would_be_rounded_are_named_with_their_place() {
         let table = [
             (r#"{"a":1,"b":{"a":2},"c":[{"a":3},{"a":4}]}"#, ""),
-            (r#"{"data":{"by":"ann","by":"bob"}}"#, "data.by: the key is there twice"),
-            (r#"{"a":[1,{"x":{"k":"k","\u006b":2}}]}"#, "a[1].x.k: the key"),
-            (r#"{"a":"\"}{,","a\\":1,"a\\":2}"#, "a\\: the key"),
+            (r#"{"data":{"by":"ann","by":"bob"}}"#, "data.by: duplicate key"),
+            (r#"{"a":[1,{"x":{"k":"k","\u006b":2}}]}"#, "a[1].x.k: duplicate key"),
+            (r#"{"a":"\"}{,","a\\":1,"a\\":2}"#, "a\\: duplicate key"),
             (r#"{"n":18446744073709551615,"m":-9223372036854775808}"#, ""),
-            (r#"{"data":{"n":18446744073709551616}}"#, "data.n: the number fits no 64 bits"),
+            (r#"{"data":{"n":18446744073709551616}}"#, "data.n: the number does not fit in 64 bits"),
             (r#"[0, -9223372036854775809]"#, "[1]: the number"),
             ("123456789012345678901234567890", "the document: the number"),
             (r#"{"n":1e300,"m":0.1,"k":123456789012345678901234567890.5,"s":"99999999999999999999"}"#, ""),

@@ -10,7 +10,7 @@ use crate::outcome::{Committed, Rejection};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Take {
-    /// The state from which an instance is taken.
+    /// The state in which to look for an instance that will receive the event.
     pub state: String,
     /// The event to propose to the instance.
     pub event: String,

@@ -60,7 +60,7 @@ pub enum TransactionOutcome {
     },
 }
 
-/// The outcome of a step.
+/// The outcome of one step of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum StepOutcome {

@@ -9,7 +9,7 @@ use anyhow::Result;
 use quorate_tls::Holder;
 use quorate_tls::issue::{Authority, from_now};
 
-/// One of this many proposals is traced.
+/// If tracing is on, one in every `TRACED_ONE_IN` proposals is traced.
 pub(crate) const TRACED_ONE_IN: usize = 100;
 /// The trace context of a traced proposal.
 pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";

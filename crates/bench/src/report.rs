@@ -58,7 +58,7 @@ impl Measured {
         }
     }
 
-    /// Sets the resources that all processes have used together.
+    /// Records the CPU time, the fsyncs and the written bytes of a benchmark run. Each argument is the sum over all measured processes.
     #[allow(clippy::cast_precision_loss)] // The value is only reported.
     pub(crate) fn set_totals(&mut self, cpu_us: u64, fsyncs: u64, bytes_written: u64) {
         self.cpu_us_per_proposal = cpu_us as f64 / self.proposals.max(1) as f64;

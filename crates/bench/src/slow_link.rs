@@ -17,8 +17,8 @@ pub(crate) struct SlowLink {
 }
 
 impl SlowLink {
-    /// Listens on a free port and forwards connections to `to`, without a limit at first. Its threads end with the
-    /// process.
+    /// Starts a proxy that listens on a free port and forwards connections to the address `to`. The bandwidth is unlimited until `limit` is called.
+    /// The proxy runs until the process exits.
     pub(crate) fn to(to: String) -> Result<SlowLink> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?.to_string();

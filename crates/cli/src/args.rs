@@ -114,9 +114,9 @@ fn duration(text: &str) -> Result<Duration, String> {
 /// The format of the results on stdout.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// A table for people
+    /// Print results as a human-readable table
     Table,
-    /// The JSON of the HTTP interface
+    /// Print results as JSON, in the same format as the HTTP API
     Json,
     /// One JSON object on each line
     Jsonl,
@@ -152,7 +152,7 @@ pub(crate) enum Command {
     },
     /// Show the definition of a machine
     Machine {
-        /// The machine
+        /// The name of the state machine
         machine: String,
         /// The version [default: the newest]
         #[arg(long, value_name = "N")]
@@ -181,7 +181,7 @@ pub(crate) enum Command {
     Delete(DeleteArgs),
     /// Move the instances of older versions to the newest version of their machine; run it again to continue
     Migrate {
-        /// The machine
+        /// The name of the state machine
         machine: String,
         /// Only show the states to which the instances would migrate
         #[arg(long)]
@@ -204,7 +204,7 @@ pub(crate) enum Command {
     },
     /// List the instances of a machine
     List {
-        /// The machine
+        /// The name of the state machine
         machine: String,
         /// Only instances in this state
         #[arg(long)]
@@ -221,7 +221,7 @@ pub(crate) enum Command {
     },
     /// Count the instances of a machine by state
     Count {
-        /// The machine
+        /// The name of the state machine
         machine: String,
     },
     /// Show the transitions and rejections of an instance
@@ -326,7 +326,7 @@ pub(crate) enum HookCommand {
     },
 }
 
-/// The formats of a picture.
+/// The output formats of the `diagram` command, which draws a state machine.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum DiagramFormat {
     /// Plain text, for the terminal
@@ -420,7 +420,7 @@ pub(crate) enum TokenCommand {
 /// Commands about keys for signed proposals.
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeyCommand {
-    /// Make a signing key for a user or program that `quorate token list` shows; the cluster gets only the public key
+    /// Make a signing key for a user or program. The cluster gets only the public key. To see the users and programs, run `quorate token list`
     Create {
         /// The name of the user or program
         name: String,
@@ -514,7 +514,7 @@ pub(crate) struct ProposeArgs {
     /// Reject the proposal if the instance has another revision
     #[arg(long, value_name = "N")]
     pub(crate) expect_revision: Option<u64>,
-    /// Reject the proposal if the instance is in another state
+    /// Reject the proposal unless the instance is currently in STATE
     #[arg(long, value_name = "STATE")]
     pub(crate) expect_state: Option<String>,
     #[command(flatten)]
@@ -539,7 +539,7 @@ pub(crate) struct CheckArgs {
     /// TOML or JSON files
     #[arg(required = true)]
     pub(crate) files: Vec<PathBuf>,
-    /// Treat warnings as faults
+    /// Treat warnings as errors
     #[arg(long)]
     pub(crate) strict: bool,
     /// Play events on a new instance and show each step, as in 'pay {"amount":30}, +30m, ann: ship'; +30m lets time pass, and ann is the caller
@@ -578,14 +578,14 @@ pub(crate) struct DeleteArgs {
 /// Flags of `take`.
 #[derive(Args, Debug)]
 pub(crate) struct TakeArgs {
-    /// The machine
+    /// The name of the state machine
     pub(crate) machine: String,
     /// The state from which to take an instance
     #[arg(long)]
     pub(crate) state: String,
     /// The event to propose to the instance
     pub(crate) event: String,
-    /// Only an instance that fulfils this condition, as in 'ctx.region == "eu"'
+    /// Take an instance only if it meets this condition, for example 'ctx.region == "eu"'
     #[arg(long = "where", value_name = "CONDITION")]
     pub(crate) condition: Option<String>,
     /// The data of the event: a JSON object
@@ -716,12 +716,12 @@ pub(crate) enum BackupCommand {
     },
     /// Check every byte of a backup, and show what it holds
     Verify {
-        /// The backup
+        /// The path of the backup file to check
         file: PathBuf,
     },
     /// Make a new cluster from a backup
     Restore {
-        /// The backup
+        /// The path of the backup file to restore
         file: PathBuf,
         /// The data folder of the first node, which must not exist
         #[arg(long, value_name = "NEW-DIR")]
@@ -749,7 +749,7 @@ pub(crate) enum ConfigCommand {
     Dump(ServerArgs),
 }
 
-/// Commands for reports of problems.
+/// Commands that collect diagnostic data for a bug report.
 #[derive(Subcommand, Debug)]
 pub(crate) enum DebugCommand {
     /// Write the status, the settings and the metrics of all nodes into one archive, without secrets

@@ -16,7 +16,7 @@ use crate::waiting::tell_reason;
 
 /// The time limit of a call, unless the user chose another one.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for a look-up that only improves a hint.
+/// The timeout for fetching names from the cluster, in order to add a "did you mean" hint to an error message.
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The client and the output of one command.

@@ -10,7 +10,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Reads `MACHINE/ID`.
+    /// Parses a command-line argument of the form `MACHINE/ID`.
     pub(crate) fn parse(text: &str) -> Result<Target, Failure> {
         match split(text)? {
             (machine, Some(id)) => Ok(Target { machine, id }),

@@ -29,7 +29,8 @@ pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: D
         }
         let answers = ask_all(&config, STATUS_TIMEOUT).await;
         if answers.iter().all(has_no_listener) {
-            // All endpoints refuse connections. Delay the message: most commands soon fail with the same error, which would be printed twice.
+            // All endpoints refuse connections, so most commands will soon fail and report that. Delay the "waiting" message, so that the user is not
+            // told twice.
             tokio::time::sleep(SILENCE_MAX).await;
         }
         // Check again: the waiting command may have got its answer while this task asked the nodes for their status.

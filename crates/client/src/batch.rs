@@ -29,7 +29,7 @@ impl Client {
         let mut body = Vec::with_capacity(128 * lines.len());
         for line in lines {
             let written = serde_json::to_writer(&mut body, line);
-            written.map_err(|error| ClientError::Invalid(format!("a line is no JSON: {error}")))?;
+            written.map_err(|error| ClientError::Invalid(format!("a line is not valid JSON: {error}")))?;
             body.push(b'\n');
         }
         let call = Call {

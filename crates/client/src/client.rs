@@ -85,7 +85,7 @@ impl Client {
         if let Some(endpoint) = config.endpoints.iter().find(|one| one.is_open(config.tls.is_some()))
             && config.token.is_some()
         {
-            let why = "others could read the token (QUORATE_TOKEN): use https and a folder with ca.crt (--certs, QUORATE_CERTS)";
+            let why = "the token (QUORATE_TOKEN) would be sent unencrypted: use https and a folder with ca.crt (--certs, QUORATE_CERTS)";
             return Err(ConfigError { endpoint: endpoint.to_string(), why: why.to_owned() });
         }
         let exchange = Exchange::new(&config);

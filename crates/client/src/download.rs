@@ -49,7 +49,7 @@ impl Client {
 }
 
 impl Download {
-    /// The number of bytes that are still missing, if the node has announced it.
+    /// The number of bytes of the backup that remain to be downloaded. `None` if the node did not send the size of the backup.
     pub fn bytes_left(&self) -> Option<u64> {
         self.body.size_hint().exact()
     }

@@ -182,6 +182,5 @@ impl Raft {
     }
 }
 
-/// A node that has lost data reports the loss to the leader with a random id. This is the highest possible id. It is below `NUMBER_MAX`, the limit of
-/// the codec.
+/// The upper limit for the random id that a node puts into its report of a data loss. It is below `NUMBER_MAX`, the largest number that the codec accepts.
 const LOSS_NUMBER_MAX: u64 = 1 << 61;

@@ -55,7 +55,7 @@ use crate::types::{EntryId, Index, NUMBER_MAX, NodeId, Term};
 pub enum DecodeError {
     /// The bytes end too early.
     Truncated,
-    /// Bytes are left over.
+    /// The input has extra bytes after the end of the decoded value.
     Trailing,
     /// A field has an invalid value. The text names the field.
     Invalid(&'static str),
@@ -204,7 +204,7 @@ impl Membership {
 }
 
 impl Envelope {
-    /// Appends the binary form.
+    /// Encodes this envelope and its message in the wire format, and appends the bytes to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         out.reserve(ENVELOPE_BYTES_ORDINARY);
         out.put_slice(&[ENVELOPE_FORMAT, kind(&self.message)]);

@@ -33,8 +33,8 @@ pub struct Config {
     pub window_bytes_max: usize,
     /// How many reads may wait for their heartbeat round.
     pub reads_len_max: usize,
-    /// Whether this node sends candidates the entries that their logs lack, and accepts such entries as a candidate. Only tests turn it
-    /// off: a cluster of two may need it to elect a leader after one node has lost its snapshot.
+    /// Enables donations: a voter sends a candidate the entries that the candidate's log lacks, and the candidate appends them. Only tests disable
+    /// donations. Without them, some failures would leave the cluster unable to elect a leader.
     pub donation: bool,
     /// How much this node is preferred as the leader, from 0 to [`PRIORITY_MAX`]. The leadership moves to a fit voter of higher priority
     /// once the cluster is stable. A node of priority 0 leads only if no other node can, and only as long as necessary.

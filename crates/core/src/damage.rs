@@ -5,7 +5,7 @@ use crate::entry::Entry;
 use crate::planted::{self, Bug};
 use crate::types::{EntryId, Index, WriteNumber};
 
-/// Whether a request for `wanted` can be answered with the entry `here`.
+/// Whether the entry with the id `here` can repair the damaged entry with the id `wanted`. Both the term and the index must be equal.
 pub(crate) fn is_meant(wanted: EntryId, here: EntryId) -> bool {
     wanted == here || planted::is(Bug::RepairedByIndexAlone) && wanted.index == here.index
 }
@@ -139,7 +139,7 @@ impl Damage {
         repaired
     }
 
-    /// All writes up to `number` are durable, so the entries in them are repaired.
+    /// Called when all writes up to `number` are durable. If these writes contain a new copy of a damaged entry, that entry now counts as repaired.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) {
         self.holes.retain(|hole| !matches!(hole.cure, Cure::Written(write) if write <= number));
     }

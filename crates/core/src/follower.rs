@@ -54,8 +54,8 @@ impl Raft {
         let bound = if planted::is(Bug::CommitBeyondCovered) { self.log.last.index } else { covered };
         self.commit_through(commit.min(bound));
         if covered > prev.index || !offers_entries {
-            // The logs agree by their ids, but the bytes of damaged entries are not on this disk. So the acknowledgement ends before the
-            // first damaged entry.
+            // Damaged entries count as matching the leader's log, because their terms and indices are known. But their content is missing on this
+            // node. So acknowledge only the entries before the first damaged entry.
             self.promise(from, Message::AppendResponse { matched: covered.min(self.log.at_hand()) });
         }
     }

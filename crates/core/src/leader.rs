@@ -254,9 +254,11 @@ impl Raft {
         }
     }
 
-    /// Commits the entries that a quorum has on its disks, if the last of them is of this term. An entry of an older term may be on a
-    /// majority and still be replaced (figure 3.7); the first entry of this term after it commits it (thesis 3.6.2). The leader counts as
-    /// one of the quorum, with the entries that are on its disk.
+    /// Advances the commit index to the last entry that a quorum has persisted, if that entry is of the current term. The leader itself counts only
+    /// for the entries that it has persisted.
+    ///
+    /// An entry of an older term can still be replaced, even if a majority holds it (thesis figure 3.7). So such an entry is committed only together
+    /// with a later entry of the current term (thesis 3.6.2).
     pub(crate) fn advance_commit(&mut self) {
         let mut persisted = self.log.persisted();
         if planted::is(Bug::OwnEntriesCountedUnsynced) {

@@ -352,7 +352,7 @@ impl Log {
         entries
     }
 
-    /// Registers write `number`, which contains at most term and vote. Unwritten entries wait for a later write.
+    /// Records the start of a disk write that contains no entries. The write may contain the term and the vote. Unwritten entries wait for a later write.
     pub(crate) fn begin_write_without(&mut self, number: WriteNumber) {
         assert!(self.writes.0.back().is_none_or(|write| write.number < number), "write numbers only rise");
         let through = self.written_through();

@@ -108,10 +108,10 @@ impl std::fmt::Display for ClusterRefusal {
         match self {
             ClusterRefusal::NotLeader { .. } => f.write_str("this node does not lead"),
             ClusterRefusal::NotYet => {
-                f.write_str("the leader is new, or is handing over: in a moment it is possible")
+                f.write_str("the leader is new or is transferring the leadership: try again")
             }
             ClusterRefusal::UnderWay => {
-                f.write_str("the change before this one is not complete yet: one change at a time")
+                f.write_str("an earlier membership change is not complete yet: try again later")
             }
             ClusterRefusal::IdInvalid => write!(
                 f,
@@ -120,7 +120,7 @@ impl std::fmt::Display for ClusterRefusal {
             ),
             ClusterRefusal::IdUsed { node, next } => write!(
                 f,
-                "the id {} was given before or is below one that was, and ids are never reused: the next free one is {}",
+                "the id {} is not above all earlier ids, and ids are never reused: the next free id is {}",
                 node.get(),
                 next.get()
             ),
@@ -138,25 +138,23 @@ impl std::fmt::Display for ClusterRefusal {
                 write!(f, "an address is host:port of 1 to {ADDRESS_BYTES_MAX} bytes")
             }
             ClusterRefusal::NotMember(node) => {
-                write!(f, "node {} is no member, or no voter where one is meant", node.get())
+                write!(f, "node {} is not a member, or is not a voter", node.get())
             }
             ClusterRefusal::LastVoter => {
-                f.write_str("it is the last voter: nobody would be left to decide anything")
+                f.write_str("the last voter cannot be removed: add another voter first")
             }
             ClusterRefusal::TooMany => write!(f, "a cluster has {MEMBERS_COUNT_MAX} members at most"),
             ClusterRefusal::NoQuorum { silent } => {
-                f.write_str(
-                    "the voters after this change could decide nothing, because these do not answer:",
-                )?;
+                f.write_str("this change would leave no quorum, because these nodes do not answer:")?;
                 silent.iter().try_for_each(|node| write!(f, " {}", node.get()))?;
                 f.write_str("; bring them back or remove them first")
             }
             ClusterRefusal::LevelTooLow { level, level_max } => write!(
                 f,
-                "the cluster is at feature level {level}, the node that wants to join understands {level_max} at most"
+                "the cluster is at feature level {level}, but the joining node supports at most {level_max}"
             ),
             ClusterRefusal::NotVoter(node) => {
-                write!(f, "node {} is no voter, and only a voter can lead", node.get())
+                write!(f, "node {} is not a voter, and only a voter can lead", node.get())
             }
             ClusterRefusal::TransferUnderWay { to } => {
                 write!(f, "the leadership is being handed to node {} already", to.get())
@@ -341,7 +339,7 @@ impl Membership {
     }
 }
 
-/// A new id may exceed all earlier ones by at most this much.
+/// The maximum difference between the id of a new node and the highest node id used so far.
 pub const ID_STEP_MAX: u64 = 1 << 32;
 /// The longest address of a node, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;

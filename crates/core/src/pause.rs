@@ -146,8 +146,11 @@ impl Raft {
         });
     }
 
-    /// The last entry that this node compares with a candidate's log when it votes. Entries that a full disk has refused are left out: this is safe
-    /// because the node never acknowledged them. Counting them could block the only node that can campaign.
+    /// The last entry of this node's log, for the comparison with a candidate's log in a vote.
+    ///
+    /// Entries that could not be written because the disk is full do not count. This is safe because this node never acknowledged them. If they
+    /// counted, this node would refuse every candidate that lacks them. A node with a full disk cannot be a candidate itself, so the cluster could
+    /// stay without a leader.
     pub(crate) fn binding_last(&self) -> EntryId {
         if self.pause.is_none() || self.install.is_some() {
             return self.log.last;

@@ -14,8 +14,8 @@ use crate::types::{EntryId, Index};
 /// The leader's view of one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Progress {
-    /// All entries up to this index are on the peer's disk and equal to the leader's log. Invariant: falls within a term only when the peer
-    /// reports a new loss.
+    /// All entries up to this index are on the peer's disk and match the leader's log. Invariant: within a term, this index decreases only when the
+    /// peer reports that it has lost data.
     pub(crate) matched: Index,
     /// The next entry to send. Invariant: above `matched`.
     pub(crate) next: Index,

@@ -18,10 +18,10 @@ use crate::status::{PeerState, PeerStatus, Role, Status};
 use crate::stored::Stored;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
-/// The protocol of one node. Synchronous and deterministic: the same inputs always give the same outputs.
+/// The Raft protocol of one node. It is synchronous and deterministic: the same inputs always give the same outputs.
 ///
-/// A turn is any number of [`Raft::step`] and then one [`Raft::ready`]. All entries that the turn appended go into one write and, where the
-/// window allows, into one message for each peer.
+/// The caller works in turns: any number of calls to [`Raft::step`], then one call to [`Raft::ready`]. The entries that are appended in one turn
+/// share one disk write. They also share one message to each peer, if the size limits and flow control allow it.
 #[derive(Clone, Hash, Debug)]
 pub struct Raft {
     pub(crate) config: Config,

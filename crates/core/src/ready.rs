@@ -194,10 +194,10 @@ impl Barrier {
         self.number
     }
 
-    /// Releases the messages.
+    /// Returns the messages that this barrier has held back until a disk write was durable. The caller may now send them.
     ///
     /// # Panics
-    /// If `durable` does not cover the write: an acknowledgement before its fsync could lose data.
+    /// If `durable` does not prove that this disk write is durable. Sending an acknowledgement before the fsync could lose data.
     pub fn release(self, durable: Durable) -> Vec<Envelope> {
         assert!(durable.0 >= self.number, "no message leaves before the write that it promises is durable");
         self.messages
@@ -269,7 +269,7 @@ pub enum ClusterEnd {
     /// The request succeeded: the membership change is committed, or the target of the transfer already leads. A node that was added as a
     /// voter starts as a learner, and is promoted automatically.
     Done {
-        /// After a membership change: the added node, if any. After a leadership transfer: the requested successor, which was already the leader.
+        /// For a membership change: the added node, if any. For a request to transfer the leadership to the current leader: that leader.
         node: Option<NodeId>,
     },
     /// This node has stopped leading during a transfer. Most likely the successor leads, or will lead in a moment.
@@ -306,7 +306,7 @@ pub enum Fact {
         /// The leader that the node now follows.
         leader: NodeId,
     },
-    /// Another membership is in force at this node, committed or not.
+    /// The membership that this node uses has changed. The new membership may not be committed yet.
     Members {
         /// The log index of the membership entry.
         index: Index,

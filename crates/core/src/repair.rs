@@ -141,10 +141,13 @@ impl Raft {
         is_free
     }
 
-    /// Handles a voter's report that its lost snapshot covered the entries up to `behind`. The leader counts the report as that voter's
-    /// acknowledgement, and commits if this gives a quorum. The report alone is not enough, because the voter may lie.
+    /// Handles a voter's report that it has lost its snapshot. The parameter `behind` is the last entry that the voter has compacted.
     ///
-    /// This prevents a deadlock: the voter cannot acknowledge until it gets a snapshot, and the leader cannot take that snapshot until it commits.
+    /// The leader treats the report as one acknowledgement of the entries up to that entry. The leader still needs a quorum to commit them, because
+    /// the report may be false.
+    ///
+    /// This prevents a deadlock: the voter cannot send a normal acknowledgement until it gets a new snapshot, and the leader cannot take that
+    /// snapshot until it commits the entries.
     fn learn_from_lost_state(&mut self, from: NodeId, behind: EntryId) {
         let RoleState::Leader(leader) = &self.role else { return };
         let membership = self.membership();

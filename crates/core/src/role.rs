@@ -99,8 +99,8 @@ pub(crate) struct Watch {
 pub(crate) struct Clocks {
     /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
     pub(crate) reached_ms: u64,
-    /// The send time of a heartbeat that a quorum has answered, in milliseconds since the election. Used to bound the age of the peers' clock
-    /// readings.
+    /// The send time of a heartbeat that a quorum has answered, in milliseconds since the election. Each answer contains the peer's wall clock time.
+    /// The leader therefore knows that a quorum has read its clocks after this send time.
     pub(crate) read_after_ms: u64,
     /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `read_after_ms`.
     pub(crate) timed_round: Option<(u64, u64)>,
@@ -141,7 +141,6 @@ impl RoleState {
         leader.peers.get_mut(&peer)
     }
 
-    /// The role without its state.
     pub(crate) fn name(&self) -> Role {
         match self {
             RoleState::Follower(_) => Role::Follower,
@@ -160,8 +159,8 @@ impl Transfer {
 }
 
 impl Watch {
-    /// Advances the counters by `elapsed` ticks. A lag of the disk behind the commit index adds to `behind_ticks` only if it lasts at least
-    /// `bound` ticks.
+    /// Advances the leader's tick counters by `elapsed`. `behind_ticks` measures how long the leader's disk lags behind the commit index. It ignores
+    /// lags shorter than `bound` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, bound: u64) {
         self.led_ticks = self.led_ticks.saturating_add(elapsed);
         match &mut self.behind {

@@ -52,7 +52,7 @@ pub struct SnapshotName {
 pub struct LevelTooNew {
     /// The feature level of the cluster.
     pub level: Level,
-    /// The highest level that this binary supports.
+    /// The highest feature level that this binary supports.
     pub level_max: Level,
 }
 

@@ -9,7 +9,7 @@ use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 /// newer one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Greeting {
-    /// The ticks until the wait before voting ends.
+    /// The remaining length of the period in which this node does not vote, in ticks.
     pub(crate) left_ticks: u64,
     /// The peers that have accepted this node's connection.
     pub(crate) accepted_by: BTreeSet<NodeId>,
@@ -61,7 +61,7 @@ pub(crate) struct Repair {
     pub(crate) elapsed_ticks: u64,
     /// The pause before the next repair round, in ticks.
     pub(crate) pause_ticks: u64,
-    /// Whether this round has repaired anything.
+    /// Whether the current repair round has repaired anything. In one repair round, this node asks its peers one after the other for its lost data.
     pub(crate) progressed: bool,
     /// The index from which the next repair request lists missing entries. It moves past entries that no peer could supply, so that later entries are
     /// requested too.

@@ -1,4 +1,4 @@
-//! The status of a node: plain data for the dashboard, the CLI and the golden scripts, and its one-line form.
+//! The status of a node, as plain data for the dashboard, the CLI and the tests. `Display` formats a status as one line of text.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ pub enum Role {
     /// Takes entries from a leader, or waits for a leader. Every node starts in this role.
     #[default]
     Follower,
-    /// Asks whether it could win an election, before it disturbs the others with a new term.
+    /// The node asks the voters whether they would vote for it (pre-vote). It starts a new term only if a quorum agrees.
     PreCandidate,
     /// Stands for election.
     Candidate,
@@ -111,8 +111,10 @@ pub enum PeerState {
 }
 
 impl fmt::Display for Status {
-    /// One line, the same in golden scripts, simulator traces and `quorate status`:
-    /// `n3 t2 follower  last 2:3 commit 3  of n2`.
+    /// Formats the status as one line, for scripted tests, simulator traces and `quorate status`.
+    ///
+    /// Example: `n3 t2 follower  last 2:3 commit 3  of n2`. Node 3 is in term 2 and follows node 2. Its last entry has term 2 and index 3, and its
+    /// commit index is 3.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {:<9} last {} commit {}", self.node, self.term, self.role, self.last, self.commit)?;
         if let Some(leader) = self.leader.filter(|leader| *leader != self.node) {

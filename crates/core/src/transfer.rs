@@ -50,14 +50,15 @@ impl Raft {
         let may_lead = |node| node == self.config.node || self.membership().voters.contains(&node);
         match to {
             Some(node) if may_lead(node) => Ok(node),
-            // A learner or a voter that is being removed cannot be the successor. A learner may not campaign, and that voter would have to transfer
-            // the leadership again at once.
+            // The new leader must be a voter that stays in the cluster. A learner may not campaign. A voter that is being removed would have to
+            // transfer the leadership again at once.
             Some(node) => Err(ClusterRefusal::NotVoter(node)),
             None => self.likely_successor().ok_or(ClusterRefusal::NobodyElse),
         }
     }
 
-    /// The voter that can take over most quickly. None if no other voter was heard lately and can acknowledge entries.
+    /// The voter that can take over the leadership most quickly. A voter qualifies only if it has answered within the last election timeout and can
+    /// acknowledge new entries. `None` if no other voter qualifies.
     fn likely_successor(&self) -> Option<NodeId> {
         let leader = self.role.lead();
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);

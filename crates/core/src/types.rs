@@ -1,4 +1,4 @@
-//! The small vocabulary of the protocol: ids, terms and indices as types that cannot be mixed up or wrapped.
+//! The basic types of the protocol: ids, terms and indices. Each has its own type, so they cannot be mixed up. Terms and indices never wrap around on overflow.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

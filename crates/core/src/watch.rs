@@ -3,8 +3,8 @@
 //!
 //! There are four reasons:
 //!
-//! - *The leader's disk is slower than the disks of a quorum.* Entries are committed before the leader has written them, so clients wait only for the
-//!   leader's disk. If all disks are equally slow, the leader stays.
+//! - *The leader's disk is slow.* The followers form a quorum and write each entry before the leader does, so the leader's disk delays the clients.
+//!   If all disks are equally slow, the leader stays.
 //! - *The leader's disk hangs*, and the followers form a quorum without the leader.
 //! - *The network delivers heartbeats but loses entries, so nothing is committed.* For example, a link drops large messages. Another leader may have
 //!   better links. The leader stays as long as a quorum receives the entries.

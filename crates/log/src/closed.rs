@@ -98,7 +98,7 @@ impl Closing {
             next_batch: fields.get_u64_le(),
             last: EntryId::new(fields.get_u64_le(), fields.get_u64_le()),
             hard_state: take_hard_state(&mut fields)
-                .ok_or_else(|| LogError::corrupt(name, 0, "a term or a vote is out of its bounds"))?,
+                .ok_or_else(|| LogError::corrupt(name, 0, "a term or a vote is out of range"))?,
         };
         identity::refuse_fewer_peers(disk, fields)?;
         Ok(Some((closing, flaw)))

@@ -54,7 +54,9 @@ pub enum LogError {
         what: String,
     },
     /// The file was written by a newer version of Quorate.
-    #[error("{file} has format version {found}, this program reads up to {max}: start a newer one")]
+    #[error(
+        "{file} has format version {found}, this program reads up to {max}: use a newer version of the program"
+    )]
     NewerFormat {
         /// The file's name within the data folder.
         file: String,
@@ -113,7 +115,7 @@ pub enum LogError {
     },
     /// The folder belongs to another node of the cluster.
     #[error(
-        "the data folder belongs to node {found}, not to {wanted}: a node never takes over another one's folder"
+        "the data folder belongs to node {found}, not to {wanted}: correct the node id, or use the data folder of this node"
     )]
     OtherNode {
         /// The node that the file names.
@@ -123,7 +125,7 @@ pub enum LogError {
     },
     /// The incarnation of a peer differs from the recorded one: the peer runs on a different data folder.
     #[error(
-        "node {node} shows another store (incarnation {shown:032x}) than before ({known:032x}): \
+        "node {node} has a different data folder (incarnation {shown:032x}) than before ({known:032x}): \
              a node whose disk is gone must not vote under its old id: add it under a new one"
     )]
     OtherIncarnation {

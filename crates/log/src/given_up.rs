@@ -11,7 +11,7 @@ use crate::small_file;
 /// The content of the file GIVEN-UP: the new cluster that replaces the cluster of this data folder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GivenUp {
-    /// The new cluster.
+    /// The id of the cluster that replaces the old cluster after the loss of its quorum.
     pub cluster: ClusterId,
     /// The first node of the new cluster: the node with the most up-to-date intact log.
     pub founder: NodeId,
@@ -33,8 +33,8 @@ impl GivenUp {
         }
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
-        let founder = NodeId::checked(fields.get_u64_le())
-            .ok_or_else(|| damaged("the node id is out of its bounds"))?;
+        let founder =
+            NodeId::checked(fields.get_u64_le()).ok_or_else(|| damaged("the node id is out of range"))?;
         let token = String::from_utf8(fields.to_vec()).map_err(|_| damaged("the token is not UTF-8"))?;
         Ok(Some(GivenUp { cluster, founder, token }))
     }

@@ -41,8 +41,10 @@ pub struct Identity<D: Disk> {
 struct Met {
     /// The id of this node's current start (one run of the process): a number and a random value.
     start: StartId,
-    /// Whether a peer may have seen this node's current start number. Only then does a restart increase the number. Peers
-    /// recognise an old copy of the data folder by its low start number, so restarts alone must not let the copy catch up.
+    /// Whether a peer may have seen this node's current start number. A restart increases the number only if this flag is set.
+    ///
+    /// Peers recognise an old copy of the data folder by its low start number. If every restart increased the number, repeated restarts of an old
+    /// copy would hide its age.
     shown: bool,
     /// The incarnation and the newest start of each known peer.
     peers: BTreeMap<NodeId, (u128, StartId)>,
@@ -110,7 +112,11 @@ impl<D: Disk + Clone> Identity<D> {
         }
         let number = known.saturating_add(1);
         if number > NUMBER_MAX {
-            return Err(LogError::corrupt(PEERS_FILE, 0, "no number is left for another start of this node"));
+            return Err(LogError::corrupt(
+                PEERS_FILE,
+                0,
+                "the start counter of this node has reached its maximum",
+            ));
         }
         let start = StartId::new(self.incarnation, number, value);
         let met = Met { start, shown: false, ..self.met.clone() };
@@ -215,7 +221,7 @@ pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Wanted>, LogError> {
     let mut cluster = ClusterId([0; 16]);
     body.copy_to_slice(&mut cluster.0);
     let node = NodeId::checked(body.get_u64_le());
-    let node = node.ok_or_else(|| LogError::corrupt(NODE_FILE, 0, "the node id is out of its bounds"))?;
+    let node = node.ok_or_else(|| LogError::corrupt(NODE_FILE, 0, "the node id is out of range"))?;
     Ok(Some(Wanted { cluster, node }))
 }
 
@@ -282,7 +288,7 @@ fn check_owner(file: &str, body: &mut &[u8], wanted: Wanted) -> Result<(), LogEr
     let mut found = ClusterId([0; 16]);
     body.copy_to_slice(&mut found.0);
     let node = NodeId::checked(body.get_u64_le())
-        .ok_or_else(|| LogError::corrupt(file, 0, "the node id is out of its bounds"))?;
+        .ok_or_else(|| LogError::corrupt(file, 0, "the node id is out of range"))?;
     if found != wanted.cluster {
         return Err(LogError::OtherCluster { file: file.to_owned(), found, wanted: wanted.cluster });
     }
@@ -296,12 +302,12 @@ fn read_node(mut body: &[u8], wanted: Wanted) -> Result<u128, LogError> {
     check_owner(NODE_FILE, &mut body, wanted)?;
     match <[u8; 16]>::try_from(body) {
         Ok(bytes) => Ok(u128::from_le_bytes(bytes)),
-        Err(_) => Err(LogError::corrupt(NODE_FILE, 0, "the file has another length than an identity")),
+        Err(_) => Err(LogError::corrupt(NODE_FILE, 0, "the file has the wrong length for a node identity")),
     }
 }
 
 fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
-    let unsound = || LogError::corrupt(PEERS_FILE, 0, "a number in the file is out of its bounds");
+    let unsound = || LogError::corrupt(PEERS_FILE, 0, "a number in the file is out of range");
     check_owner(PEERS_FILE, &mut body, wanted)?;
     if body.len() < MET_HEAD_LEN - OWNER_LEN {
         return Err(LogError::corrupt(PEERS_FILE, 0, "the file is too short"));
@@ -311,7 +317,11 @@ fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
     let mut peers = BTreeMap::new();
     for mut peer in body.chunks(PEER_LEN) {
         if peer.len() < PEER_LEN || peers.len() >= PEERS_LEN_MAX {
-            return Err(LogError::corrupt(PEERS_FILE, 0, "the file has another length than a list of peers"));
+            return Err(LogError::corrupt(
+                PEERS_FILE,
+                0,
+                "the file has the wrong length for a list of peers",
+            ));
         }
         let node = NodeId::checked(peer.get_u64_le()).ok_or_else(unsound)?;
         let incarnation = peer.get_u128_le();

@@ -115,7 +115,7 @@ impl<D: Disk + Clone> Incoming<D> {
         assert!(self.next == self.pieces(), "a snapshot is finished when all its pieces are there");
         if self.check != self.header.check {
             remove(&self.disk)?;
-            let what = "the pieces of the snapshot are not those that its header names";
+            let what = "the pieces of the snapshot do not match its header";
             return Err(LogError::corrupt(INCOMING_FILE, 0, what));
         }
         self.disk

@@ -6,7 +6,8 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::segment::Position;
 
-/// The index of the log. It grows by 40 bytes for each 16 KiB of log and for each truncation: 2.5 MiB for a GiB.
+/// An in-memory lookup table that finds the term and the file position of a log entry. It grows by 40 bytes for each truncation and for each 16 KiB
+/// of log (2.5 MiB per GiB).
 #[derive(Clone, Debug)]
 pub(crate) struct LogIndex {
     /// Ranges of entries with their file positions. Invariant: consecutive from `base.index + 1` to `last.index`, none empty.
@@ -34,7 +35,7 @@ pub(crate) struct Extent {
 }
 
 impl LogIndex {
-    /// The index of a log that holds no entry after `base`.
+    /// Creates an empty `LogIndex`. `base` is the entry just before the beginning of the log.
     pub(crate) fn new(base: EntryId) -> LogIndex {
         LogIndex {
             extents: Vec::new(),

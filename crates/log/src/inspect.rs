@@ -223,7 +223,7 @@ impl Inspection<'_> {
         }
         if let Some(closed) = found {
             let what = format!(
-                "stopped in order with batch {}, which ends at {}:{}, last entry {}",
+                "clean shutdown after batch {}, which ends at {}:{}, last entry {}",
                 closed.next_batch.saturating_sub(1),
                 segment_name(closed.end.segment),
                 closed.end.offset,
@@ -375,7 +375,7 @@ impl Inspection<'_> {
             return None;
         }
         if is_last && tail::judge(segment, at, broken, self.proven).is_ok() {
-            let what = format!("{}; the next start cuts here", broken.what);
+            let what = format!("{}; the next start truncates the log here", broken.what);
             self.say(segment.file, at as u64, FindingState::Torn, what);
             return None;
         }
@@ -431,9 +431,9 @@ fn show_record(record: &Record, mut body: &[u8]) -> String {
     let kind = match record.head.kind {
         RecordKind::HardState if len == HARD_STATE_LEN => {
             let hard_state = take_hard_state(&mut body).map(show_hard_state);
-            return format!("hard state {}", hard_state.as_deref().unwrap_or("out of its bounds"));
+            return format!("hard state {}", hard_state.as_deref().unwrap_or("out of range"));
         }
-        RecordKind::HardState => "hard state of another length",
+        RecordKind::HardState => "hard state with a wrong length",
         RecordKind::Noop => "no-op",
         RecordKind::Command => "command",
         RecordKind::Membership => "membership",

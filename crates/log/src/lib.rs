@@ -1,22 +1,35 @@
 //! quorate-log: the write-ahead log, which keeps Raft's log on disk.
 //!
-//! After [`Log::sync`] has returned, all entries written before are on the disk in order, after any crash. Entries
-//! that were written but not synced may be there or not, but never after a gap. Damage is found by checksums and
-//! reported: either as entries whose ids are known and whose bytes peers can send again, or, if the extent of the
-//! loss is unknown, as an error with file and offset, and the log refuses to open. The log never guesses.
+//! After [`Log::sync`] has returned, all entries written before the call survive any crash, in order. Entries that were written but not synced may be
+//! lost in a crash, but the log never has a gap.
 //!
-//! *Knows* entries and hard state as bytes with an index. *Knows nothing of* roles, quorums, peers, sockets, clocks,
-//! threads, or the meaning of a command; of a disk only the trait [`disk::Disk`].
+//! Checksums detect damage. If the log can identify the damaged entries, it reports their ids, so that peers can send them again. Otherwise the log
+//! refuses to open, and the error names the file and the offset. The log never guesses.
 //!
-//! The types enforce the order of a start: [`DataDir::open`] locks the folder, [`Identity::open_or_create`] checks
-//! its owner, [`Log::open`] takes the folder and recovers the log. `docs/log-format.md` describes the format, the
-//! crash model and each case of recovery.
+//! This crate stores entries and the hard state (term and vote). It *knows nothing* of roles, quorums, peers, sockets, clocks, threads, or the
+//! meaning of a command. It accesses the disk only through the trait [`disk::Disk`].
 //!
-//! Reading order: [`disk`] (the trait), `record`, `segment` and [`spare`] (the files), [`log`] (the writer),
-//! `recovery`, `tail` and `salvage` (a torn tail or damage), `meeting` (the snapshot from which a node starts),
-//! `manifest` (where the log begins), `closed` (the proof of a clean shutdown), `index` and [`read`] (reading entries
-//! back), [`snapshot_file`] with [`snapshot_writer`] and [`incoming`] (snapshots), `compaction`, [`identity`],
-//! [`inspect`], `founding` (a new cluster from the log of an old one or from a backup).
+//! The types enforce this order when a node starts:
+//!
+//! 1. [`DataDir::open`] locks the data folder.
+//! 2. [`Identity::open_or_create`] checks which node owns the folder.
+//! 3. [`Log::open`] takes the folder and recovers the log.
+//!
+//! `docs/log-format.md` describes the format, the crash model and each case of recovery.
+//!
+//! Reading order:
+//!
+//! - [`disk`]: the trait for disk access.
+//! - `record`, `segment`, [`spare`]: the files of the log.
+//! - [`log`]: the writer.
+//! - `recovery`, `tail`, `salvage`: handling torn writes and damage.
+//! - `meeting`: choosing the snapshot from which a node starts.
+//! - `manifest`: the file that records where the log begins.
+//! - `closed`: the proof of a clean shutdown.
+//! - `index`, [`read`]: reading entries from the disk.
+//! - [`snapshot_file`], [`snapshot_writer`], [`incoming`]: snapshots.
+//! - `compaction`, [`identity`], [`inspect`].
+//! - `founding`: creating a new cluster from the log of an old cluster or from a backup.
 
 pub mod disk;
 pub mod error;

@@ -29,9 +29,9 @@ pub struct Content<'a> {
     pub number: WriteNumber,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// A snapshot from a peer, already durable on this disk. The log installs it before it writes the rest. If the
-    /// log holds the last entry that the snapshot covers, it keeps the entries after it; otherwise the log starts
-    /// again, empty, after the snapshot.
+    /// A snapshot from a peer, already durable on this disk. The log installs the snapshot before it writes any entries of this write. If the log
+    /// holds the snapshot's last entry, the entries after that entry are kept. Otherwise the log drops all its entries and continues after the
+    /// snapshot.
     pub install: Option<&'a SnapshotMeta>,
     /// Intact copies of damaged entries, in ascending order. Each copy must have the id of the entry that it replaces. Later
     /// reads return the copies; nothing is truncated.
@@ -91,13 +91,14 @@ pub struct Log<D: Disk> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in the folder and repairs the damage of a crash, or creates a new log that begins with
-    /// `options.bootstrap`. The returned state is durable.
+    /// Opens the log in `dir`, and recovers it after a crash. If there is no log yet, creates a new log that begins with `options.bootstrap`. The
+    /// returned state is durable.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if data is lost and the log cannot tell which, or if any data is lost and the options
-    /// refuse that. [`LogError::OtherCluster`], [`LogError::NewerFormat`], [`LogError::LevelTooNew`]: nothing on the
-    /// disk was changed. [`LogError::Io`].
+    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If `options.opens_damaged` is false, any damage causes this error.
+    /// - [`LogError::OtherCluster`], [`LogError::NewerFormat`] or [`LogError::LevelTooNew`] if the files belong to another cluster or need a newer
+    ///   binary. Nothing on the disk was changed.
+    /// - [`LogError::Io`] if a disk operation fails.
     ///
     /// # Panics
     /// If `options.segment_bytes` is not a multiple of 512 between 4,096 and 1 GiB.
@@ -136,16 +137,19 @@ impl<D: Disk> Log<D> {
         Ok((log, stored))
     }
 
-    /// Writes several writes as one batch, with one write to the file. They are durable after [`Log::sync`].
+    /// Writes all items of `contents` to the log file, normally as one batch in one disk operation. They are durable only after [`Log::sync`].
     ///
     /// # Errors
-    /// [`LogError::Full`] if the disk has no space for one of the writes: the writes before it are written, see
-    /// [`Log::written`]; this write and all later ones left nothing on the disk. After any other error every later
-    /// call fails with [`LogError::Poisoned`].
+    /// [`LogError::Full`] if the disk has no space for an item. The items before it are written; see [`Log::written`]. That item and all later items
+    /// are not written.
+    ///
+    /// After any other error, every later call fails with [`LogError::Poisoned`].
     ///
     /// # Panics
-    /// If the numbers do not rise, if the entries are not consecutive or leave a gap after the log, if a term falls,
-    /// or if the batch does not fit into a segment of 1 GiB.
+    /// - If the `number` of an item is not higher than that of the previous item.
+    /// - If the entries are not consecutive, or leave a gap after the end of the log.
+    /// - If a term decreases.
+    /// - If the batch does not fit into a segment of 1 GiB.
     pub fn write(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
         self.check_healthy()?;
         let mut written = self.written;

@@ -42,7 +42,7 @@ impl Manifest {
         let Some(body) = small_file::read(disk, MANIFEST_FILE, MANIFEST_MAGIC)? else { return Ok(None) };
         let mut fields = &body[..];
         if fields.len() != MANIFEST_LEN {
-            return Err(LogError::corrupt(MANIFEST_FILE, 0, "the file has another length than it should"));
+            return Err(LogError::corrupt(MANIFEST_FILE, 0, "the file has the wrong length"));
         }
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
@@ -65,7 +65,7 @@ impl Manifest {
     }
 }
 
-/// The file that says that there is a log.
+/// The name of the manifest file, which records that a log exists in the data folder and where the log begins.
 pub(crate) const MANIFEST_FILE: &str = "LOG";
 const MANIFEST_MAGIC: [u8; 8] = *b"QRTEWAL\n";
 const MANIFEST_LEN: usize = 44;

@@ -74,7 +74,7 @@ impl Meeting {
         }
         if base.index > Index(0) {
             let what = format!(
-                "the log begins after {base}, and the snapshot that holds what was before is missing or damaged"
+                "the log begins after {base}, and the snapshot of the earlier entries is missing or damaged"
             );
             if !damage_kept {
                 return Err(LogError::corrupt(SNAPSHOT_DIR, 0, what)); // Rule R6 in docs/log-format.md.
@@ -91,7 +91,7 @@ impl Meeting {
         for (last, origin) in &self.aside {
             let name = file_name(*last, *origin);
             let renamed = disk.rename(&name, &format!("{name}{ASIDE}"));
-            renamed.map_err(|error| LogError::io("cannot put aside", &name, error))?;
+            renamed.map_err(|error| LogError::io("cannot rename", &name, error))?;
         }
         Ok(())
     }

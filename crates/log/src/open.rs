@@ -108,7 +108,7 @@ pub(crate) fn open<D: Disk + Clone>(
         Expected { cluster, group, window_bytes_max, base, closed, proven, damage_kept: opens_damaged };
     let mut examined = examine(disk, expected, &segments)?;
     if manifest.is_none() && (segments.len() > 1 || examined.replay.batches > 1) {
-        let what = "the file is missing, but the log holds more than a new one";
+        let what = "the file is missing, but the log is not new";
         return Err(LogError::corrupt(MANIFEST_FILE, 0, what));
     }
     if let Some(closed) = closed {
@@ -117,7 +117,7 @@ pub(crate) fn open<D: Disk + Clone>(
     let snapshots = SnapshotOptions { cluster, group, piece_bytes: 1, level_max };
     let mut meeting = Meeting::find(disk, &snapshots, &examined.replay.index, opens_damaged)?;
     if closed.is_some() && meeting.unfinished {
-        let what = "the log does not hold what the newest snapshot covers, but the node was stopped in order";
+        let what = "the log lacks the last entry of the newest snapshot, but the node was shut down cleanly";
         return Err(LogError::corrupt(SEGMENT_DIR, 0, what));
     }
     // All checks that can refuse the log have passed. Only the code below changes files.

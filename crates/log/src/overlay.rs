@@ -55,7 +55,7 @@ impl<D: Disk + Clone> Clone for Overlay<D> {
 }
 
 impl<D: Disk> Overlay<D> {
-    /// A disk on top of `below`, without changes.
+    /// Creates a copy-on-write disk on top of the disk `below`. At first, both disks have the same content.
     pub fn new(below: D) -> Overlay<D> {
         let layer = Layer { files: BTreeMap::new(), folders: BTreeSet::new() };
         Overlay { below, layer: Rc::new(RefCell::new(layer)) }
@@ -76,7 +76,7 @@ impl<D: Disk> Overlay<D> {
     fn of(file: &OverlayFile<D::File>) -> io::Result<&Sheet<D::File>> {
         match &file.0 {
             OverlayHandle::Sheet(sheet) => Ok(sheet),
-            OverlayHandle::Lock(_) => Err(io::Error::other("a lock holds no bytes")),
+            OverlayHandle::Lock(_) => Err(io::Error::other("a lock file has no content")),
         }
     }
 

@@ -60,15 +60,17 @@ impl ReadPlan {
                 offset = (offset + 1).next_multiple_of(SECTOR as u64);
                 continue;
             };
-            // A repair record holds a new copy of a damaged entry, and is read only as the first record of its own `Extent`. A repair record at a
-            // later offset does not belong to the current `Extent`, so skip it.
+            // A repair record is a new copy of a damaged entry, and always starts its own `Extent` (a range of entries in the file). A repair record
+            // in the middle of the range being read therefore belongs to another range. Skip it.
             let skips = found.head.kind.is_repair() && offset != extent.place.offset;
             let entry = entry_of(&found.head, segment.chunk.slice(found.body.clone()));
             let entry = entry.map_err(|what| segment.corrupt(offset, what))?;
             if let Some(entry) = entry.filter(|_| !skips) {
                 if entry.id.index != expected {
-                    return Err(segment
-                        .corrupt(offset, "the disk holds another entry than the one that was written here"));
+                    return Err(segment.corrupt(
+                        offset,
+                        "the entry on the disk differs from the entry that was written here",
+                    ));
                 }
                 expected = expected.next();
                 if entry.id.index >= self.from && !taken.take(entry, self.bytes_max) {

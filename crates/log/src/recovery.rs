@@ -1,5 +1,5 @@
-//! Recovery: `examine` reads and checks the whole log without a change, then `repair` corrects the damage of a crash.
-//! The cases have the numbers of `docs/log-format.md`.
+//! Recovery of the log at startup. First `examine` reads and checks the whole log, and writes nothing. Then `repair` corrects the damage that a crash
+//! has left. Case numbers such as D4 refer to the kinds of damage listed in `docs/log-format.md`.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -267,7 +267,8 @@ impl Replay {
                     }
                     return Ok(SegmentEnd { at, sealed: true, cut: Vec::new() });
                 }
-                // Case D6: a segment gets its seal (end marker) only after the next segment was created. A crash in between leaves it without a seal.
+                // A segment gets its seal (end marker) only after the next segment is created. A crash between these two steps leaves the segment
+                // without a seal, so a missing seal is not damage. See case D6 in `docs/log-format.md`.
                 Scanned::BrokenBatch(broken)
                     if !is_last && broken.case == Case::NoStart && is_zero(&segment.bytes[at..]) =>
                 {
@@ -335,12 +336,14 @@ impl Replay {
             return Err(segment.damage(*at, what.clone()));
         }
         if batch.head.number != self.next_batch {
-            let what = format!("batch {} where batch {} must stand", batch.head.number, self.next_batch); // Case D5 in docs/log-format.md.
+            let what = format!("found batch {}, expected batch {}", batch.head.number, self.next_batch); // Case D5 in docs/log-format.md.
             return Err(segment.damage(at, what));
         }
         let here = Position { segment: segment.segment, offset: at as u64 };
         if batch.head.durable > here {
-            return Err(segment.damage(at, "a batch that calls itself durable"));
+            return Err(
+                segment.damage(at, "the durable position in the batch is after the start of the batch")
+            );
         }
         for (place, what) in &batch.flaws {
             self.note(segment, *place, what.clone());
@@ -363,7 +366,7 @@ impl Replay {
         }
         if let Some(hard_state) = batch.hard_state {
             if batch.flaws.is_empty() && hard_state != self.hard_state {
-                return Err(segment.damage(at, "the footer names another term or vote than its batch"));
+                return Err(segment.damage(at, "the term or vote in the footer does not match its batch"));
             }
             self.hard_state = hard_state;
         }
@@ -382,11 +385,11 @@ impl Replay {
     ) -> Result<(), LogError> {
         if head.kind == RecordKind::HardState {
             if body.len() != HARD_STATE_LEN {
-                return Err(segment.damage(at, "a hard state of another length"));
+                return Err(segment.damage(at, "a hard state has the wrong length"));
             }
             let hard_state = take_hard_state(&mut body);
             self.hard_state =
-                hard_state.ok_or_else(|| segment.damage(at, "a term or a vote is out of its bounds"))?;
+                hard_state.ok_or_else(|| segment.damage(at, "a term or a vote is out of range"))?;
             return Ok(());
         }
         let entry = entry_of(head, body).map_err(|what| segment.damage(at, what))?;
@@ -500,7 +503,8 @@ fn read_into<'b, D: Disk>(disk: &D, file: &str, buffer: &'b mut Vec<u8>) -> Resu
     Ok(&buffer[..filled])
 }
 
-/// D4: the header must belong to this segment of this log, and the file must have the length that the header names.
+/// Checks that a segment's header has the expected cluster, group and segment number, and that the file has the length stated in the header. See case
+/// D4 in `docs/log-format.md`.
 fn check_header(
     file: &str,
     bytes: &[u8],

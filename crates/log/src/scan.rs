@@ -73,9 +73,9 @@ pub(crate) struct BrokenBatch {
 /// the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Case {
-    /// T1: the first sector of the batch is all zeros.
+    /// The first sector of the batch is all zeros. Known bug T1.
     NoStart,
-    /// T2: the sector where the footer of the batch belongs is all zeros.
+    /// The sector that should hold the footer of the batch is all zeros. This is case T2 in `docs/log-format.md`.
     NoFooter,
     /// The batch has more all-zero sectors between its start record and its footer than the footer declares. This is case T3 in `docs/log-format.md`.
     RecordsLost,
@@ -83,7 +83,7 @@ pub(crate) enum Case {
     StartBroken,
     /// The sector where the footer belongs contains data, but that data is not the footer of this batch. This is case D2 in `docs/log-format.md`.
     FooterBroken,
-    /// D3: the footer is intact and no sector is missing, but the records do not match the footer.
+    /// The footer is intact and no sector is missing, but the records do not match the footer (case D3 in docs/log-format.md).
     RecordsBroken,
 }
 
@@ -117,7 +117,7 @@ impl SegmentBytes<'_> {
             }
             FoundRecord::Record(record) => match self.start_of(first, &record) {
                 Some(head) => head,
-                None => return broken(Case::StartBroken, at, "a record that begins no batch"),
+                None => return broken(Case::StartBroken, at, "expected the start record of a batch"),
             },
             FoundRecord::Flawed(what) => return broken(Case::StartBroken, at, what),
             FoundRecord::Nothing | FoundRecord::CutOff(_) => {
@@ -207,7 +207,7 @@ impl SegmentBytes<'_> {
             Some(_) | None => Scanned::BrokenBatch(BrokenBatch {
                 case: Case::StartBroken,
                 at,
-                what: "a seal of another form".to_owned(),
+                what: "the seal is malformed".to_owned(),
             }),
         }
     }
@@ -223,7 +223,7 @@ impl SegmentBytes<'_> {
         let (records, runs) =
             self.walk(at, records_end, footer.head).map_err(|(place, what)| broken(place, what))?;
         if runs != footer.runs {
-            return Err(broken(at, "the footer names other entries than there are"));
+            return Err(broken(at, "the footer does not match the entries of the batch"));
         }
         if !is_zero(&self.bytes[records_end..footer_at]) {
             return Err(broken(records_end, "the bytes between the records and the footer are not zero"));
@@ -270,7 +270,7 @@ impl SegmentBytes<'_> {
             }
         }
         if records.len() + 1 != head.records as usize {
-            return Err((at, "the footer names other entries than there are"));
+            return Err((at, "the footer does not match the entries of the batch"));
         }
         Ok((records, runs))
     }

@@ -120,7 +120,7 @@ impl SegmentHeader {
             previous: EntryId::new(fields.get_u64_le(), fields.get_u64_le()),
             batch: fields.get_u64_le(),
             hard_state: HardState::of_numbers([fields.get_u64_le(), fields.get_u64_le()])
-                .ok_or_else(|| LogError::corrupt(file, 0, "a term or a vote is out of its bounds"))?,
+                .ok_or_else(|| LogError::corrupt(file, 0, "a term or a vote is out of range"))?,
         })
     }
 }

@@ -1,17 +1,20 @@
-//! The file format of a snapshot: a header that describes the snapshot, then the state in pieces of equal length,
-//! each with a checksum. The same pieces are sent to other nodes. A piece is checked when it is read and again when
-//! it arrives.
+//! The file format of a snapshot. A header describes the snapshot. The data of the state machine follows, split into pieces of a fixed length, each
+//! with a checksum. Nodes send a snapshot to each other in these same pieces. The sender checks each piece when it reads it, and the receiver checks
+//! it again.
 //!
 //! ```text
 //!  0                    header length (a multiple of 512)
 //!  ├────────────────────┼────────┬─────────┬───────┬────────┬─────────┬───────┬─ ─ ─
 //!  │ header … CRC-32C   │ length │ CRC-32C │ piece │ length │ CRC-32C │ piece │
 //!  └────────────────────┴────────┴─────────┴───────┴────────┴─────────┴───────┴─ ─ ─
-//!  header: magic (8), version (4), group (4), cluster id (16), header length (4), piece length (4), length of the state (8),
-//!          CRC-32C over the checksums of all pieces (4), length of what follows (4), what it covers, zeros, CRC-32C (4)
+//!  header fields, with their sizes in bytes:
+//!    magic (8), version (4), group (4), cluster id (16), header length (4), piece length (4),
+//!    length of the state machine's data (8), CRC-32C over the checksums of all pieces (4),
+//!    length of the metadata (4), metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
 //! ```
-//! The checksum of a piece also covers the cluster id, the last entry of the snapshot and the number of the piece,
-//! which are not stored. So a piece of another snapshot, or at a wrong offset, fails its check.
+//!
+//! The checksum of a piece also covers three values that are not stored in the piece: the cluster id, the id of the snapshot's last entry, and the
+//! number of the piece. So the check fails for a piece of another snapshot, or for a piece at a wrong offset.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_core::level::Level;
@@ -105,7 +108,11 @@ impl<D: Disk + Clone> SnapshotFile<D> {
             return Err(LogError::corrupt(name, 0, "the file is empty"));
         }
         if !front.starts_with(&MAGIC[..front.len().min(MAGIC.len())]) {
-            return Err(LogError::corrupt(name, 0, "this is no backup, or its first bytes were overwritten"));
+            return Err(LogError::corrupt(
+                name,
+                0,
+                "this is not a backup, or its first bytes were overwritten",
+            ));
         }
         let mut cluster = ClusterId([0; 16]);
         if let Some(id) = front.get(CLUSTER_AT..CLUSTER_AT + cluster.0.len()) {
@@ -192,7 +199,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         self.check_chain(check)
     }
 
-    /// Compares the checksum over all pieces with the header.
+    /// Compares `check` with the checksum in the header of the snapshot file. The caller computes `check` over all data pieces of the file.
     fn check_chain(&self, check: u32) -> Result<(), LogError> {
         if check == self.header.check {
             return Ok(());
@@ -338,7 +345,7 @@ impl Header {
             return Err(damage("the header of the snapshot contradicts itself or is another group's"));
         }
         let meta = SnapshotMeta::decode(&mut fields.split_to(meta_len))
-            .map_err(|error| damage(&format!("what the snapshot covers: {error}")))?;
+            .map_err(|error| damage(&format!("invalid snapshot metadata: {error}")))?;
         if !planted::is(Bug::NewerSnapshotInstalled) {
             LevelTooNew::check(meta.level, options.level_max).map_err(LogError::LevelTooNew)?;
         }

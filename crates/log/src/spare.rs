@@ -42,7 +42,7 @@ fn write_zeros<D: Disk>(disk: &D, file: &D::File, len: u64) -> io::Result<()> {
     while offset < len {
         let portion = usize::try_from(len - offset).map_or(PORTION_BYTES, |rest| rest.min(PORTION_BYTES));
         disk.write_at(file, &zeros[..portion], offset)?;
-        // Sync the zeros in small portions. One large sync at the end would delay the syncs of the log.
+        // Sync after each small portion of the file. One large sync at the end would delay the syncs of the log.
         disk.sync(file)?;
         offset += portion as u64;
     }

@@ -36,7 +36,7 @@ impl Proven {
         let Some(body) = small_file::read(disk, DURABLE_FILE, DURABLE_MAGIC)? else { return Ok(closed) };
         let mut fields = &body[..];
         if fields.len() != DURABLE_LEN {
-            return Err(LogError::corrupt(DURABLE_FILE, 0, "the file has another length than it should"));
+            return Err(LogError::corrupt(DURABLE_FILE, 0, "the file has the wrong length"));
         }
         let through = Position { segment: fields.get_u64_le(), offset: fields.get_u64_le() };
         Ok(if through > closed.through { Proven { through, by: DURABLE_FILE } } else { closed })
@@ -109,8 +109,8 @@ pub(crate) fn judge(
     Ok(cut)
 }
 
-/// Whether the sector at offset `at` is a misdirected write (case D12): it holds the start record or the footer of the batch that
-/// should begin at offset `end`.
+/// Whether the sector at offset `at` was written to the wrong place. A batch should begin at offset `end`. The function returns true if the sector
+/// holds the missing start record or the missing footer of that batch. See case D12 in `docs/log-format.md`.
 fn stands_elsewhere(segment: &SegmentBytes<'_>, at: usize, end: usize, broken: &BrokenBatch) -> bool {
     let is = |wanted: RecordKind, place: usize| {
         at != place && segment.batch_head_at(at, place).is_some_and(|(kind, _)| kind == wanted)
@@ -125,8 +125,9 @@ pub(crate) struct Suspect {
     pub(crate) bytes: Bytes,
 }
 
-/// Searches the damaged batches `suspects` for a misdirected write (case D12). Fails if one of them holds the start record of the
-/// batch that should begin at offset `end` of the last segment.
+/// Checks whether the disk wrote a batch to the wrong place (case D12 in `docs/log-format.md`). The log seems to end at offset `end` of its last
+/// segment. If the start record of a batch for that offset is found inside one of the damaged batches `suspects`, the write was misplaced, and this
+/// function returns an error.
 pub(crate) fn refuse_misplaced(
     segment: &SegmentBytes<'_>,
     end: usize,

@@ -24,7 +24,7 @@ pub(crate) struct Agenda {
     pub(crate) bytes: u64,
 }
 
-/// An entry of the index by age: (time at which the instance entered its state, instance id).
+/// A key that sorts instances by how long they have been in their state: (time at which the instance entered the state, instance id).
 pub(crate) type Aged = (u64, Arc<str>);
 /// An entry of the index of timeouts: (deadline, instance id, machine name).
 pub(crate) type Due = (u64, Arc<str>, Arc<str>);

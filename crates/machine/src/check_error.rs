@@ -16,7 +16,7 @@ pub enum CheckError {
         what: &'static str,
         /// The size of the part that is too large, in bytes.
         bytes: usize,
-        /// The maximum size, in bytes.
+        /// The maximum allowed size of this part of the command, in bytes.
         bytes_max: usize,
     },
 }

@@ -1,4 +1,5 @@
-//! The commands of the registry, their checks and their binary form.
+//! The commands of `Registry`, the replicated state machine that holds all definitions and instances. This module also validates, encodes and decodes
+//! the commands.
 
 use bytes::Bytes;
 use quorate_api::proposal::{Expect, Propose};
@@ -26,7 +27,7 @@ pub const TRANSACTION_STEPS_MAX: usize = 128;
 /// The maximum size of a migration cursor, in bytes. The cursor consists of a timestamp and an instance id.
 const CURSOR_BYTES_MAX: usize = ID_BYTES_MAX + 32;
 
-/// A change of the registry.
+/// A command for the `Registry`, the replicated state machine that holds all machine definitions and their instances.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
     /// Adds a version of a machine.
@@ -127,7 +128,8 @@ pub struct Proposal {
 pub enum Wish {
     /// The name of the proposed event.
     Event(String),
-    /// A target state. The registry takes the first event, in byte order, that leads there from the current state.
+    /// The name of a target state. The instance gets an event that leads from its current state to the target state. If several events do, the event
+    /// whose name sorts first is used.
     State(String),
     /// A target state that is set even if no transition leads there. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Force(String),

@@ -51,7 +51,7 @@ pub(crate) struct Transition {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{detail}")]
 pub struct InvalidDefinition {
-    /// The message of the first error in the text.
+    /// Describes the first error that was found in the JSON text of the definition.
     pub detail: String,
 }
 
@@ -66,7 +66,7 @@ pub struct Definition {
     initial: StateId,
     /// The states in byte order of their names.
     states: Vec<State>,
-    /// The events in byte order.
+    /// The names of the events, sorted by their bytes.
     events: Vec<Arc<str>>,
     /// The declared context fields, which hold the data of each instance, sorted by name.
     context: Vec<Field>,
@@ -219,7 +219,7 @@ impl Definition {
         if is_old { 1 } else { CONTEXT_LEVEL }
     }
 
-    /// The fields of the context.
+    /// The declared context fields, which hold the data of each instance.
     pub(crate) fn context(&self) -> &[Field] {
         &self.context
     }

@@ -170,7 +170,8 @@ impl Report {
         did_you_mean(word, names).map(|name| format!("did you mean {name:?}?"))
     }
 
-    /// The first fault with its path, without the source line.
+    /// Returns the first error found in the definition, as `path: message`. The path names the faulty key, as in `states.Running.on.stop`. An error
+    /// without a key has only the message.
     pub(crate) fn first_fault(&self) -> Option<String> {
         let Finding { path, message, .. } = self.faults.kept.first()?;
         Some(if path.is_empty() { message.clone() } else { format!("{path}: {message}") })

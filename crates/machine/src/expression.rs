@@ -74,7 +74,7 @@ pub(crate) struct Node {
     pub(crate) what: Operation,
 }
 
-/// The kinds of operations.
+/// The operation in one node of an expression's syntax tree, such as a constant, a field access or an operator with its operands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Operation {
     Value(Data),

@@ -42,7 +42,7 @@ pub enum FieldFault {
     /// The value has the wrong type.
     #[error("has another type than declared")]
     Type,
-    /// The number is too small.
+    /// The field's value is less than the minimum that the definition declares for this field.
     #[error("is less than its minimum")]
     TooSmall,
     /// The number is too large.
@@ -283,7 +283,9 @@ fn default(members: &[Member], path: &str, field: &mut Field, report: &mut Repor
             None => Some(FieldFault::Type),
         };
         match fault {
-            _ if optional => report.fault(found.key_span, &path, "an optional field has no default", None),
+            _ if optional => {
+                report.fault(found.key_span, &path, "an optional field cannot have a default", None)
+            }
             Some(fault) => report.fault(found.item.span, &path, format!("the default {fault}"), None),
             None => {}
         }

@@ -155,7 +155,8 @@ fn fire_to(
         }
         match choose(definition, subject, event, all, data) {
             Ok(step) if step.to == to => return Ok(Decision::Go { event: Some(event), step }),
-            // The event has several transitions, and the chosen one misses the requested state. Find out why the transitions to that state fail.
+            // The event has several transitions, and the selected one does not lead to the requested state `to`. Evaluate only the transitions that
+            // lead to `to`, to get a reason for the rejection.
             Ok(_) => {
                 let here = all.iter().filter(|transition| transition.target == to).cloned();
                 let here = choose(definition, subject, event, &here.collect::<Vec<_>>(), data);

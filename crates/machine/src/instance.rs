@@ -111,7 +111,8 @@ pub(crate) struct Extra {
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<String>,
     pub(crate) data: Option<String>,
-    /// If this is set, `actor`, `request_id` and `data` are `None`, because the signed text contains them. The box keeps unsigned records small.
+    /// The proposal's text and signature, if the proposal was signed. In that case `actor`, `request_id` and `data` are `None`, because the text
+    /// contains their values. The `Box` saves memory for unsigned proposals.
     pub(crate) signed: Option<Box<Signed>>,
 }
 

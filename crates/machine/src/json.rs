@@ -189,7 +189,7 @@ impl Reader<'_, '_> {
                 code = 0x1_0000 + ((u32::from(first) - 0xd800) << 10) + (u32::from(second) - 0xdc00);
             }
         }
-        char::from_u32(code).ok_or_else(|| self.stop_from(start, "half of a surrogate pair is no character"))
+        char::from_u32(code).ok_or_else(|| self.stop_from(start, "an incomplete surrogate pair in a string"))
     }
 
     fn four_hex_digits(&mut self, start: usize) -> Result<u16, Stop> {
@@ -217,14 +217,14 @@ impl Reader<'_, '_> {
         if self.eat(b'.') {
             integer = false;
             if self.digits() == 0 {
-                return Err(self.stop_from(start, "a number ends after its point"));
+                return Err(self.stop_from(start, "expected a digit after the decimal point"));
             }
         }
         if self.eat(b'e') || self.eat(b'E') {
             integer = false;
             let _signed = self.eat(b'+') || self.eat(b'-');
             if self.digits() == 0 {
-                return Err(self.stop_from(start, "a number ends after its exponent's `e`"));
+                return Err(self.stop_from(start, "expected a digit in the exponent"));
             }
         }
         let text = &self.source[start..self.at];
@@ -272,7 +272,7 @@ impl Reader<'_, '_> {
 
     fn comma_hint(&self) -> Option<&'static str> {
         let before = self.source[..self.at].trim_end();
-        before.ends_with(',').then_some("JSON allows no comma after the last one")
+        before.ends_with(',').then_some("JSON allows no comma after the last item")
     }
 
     fn unexpected(&self, wanted: &str, hint: Option<&'static str>) -> Stop {

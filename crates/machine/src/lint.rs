@@ -19,7 +19,8 @@ pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
         }
         if !state.is_final && targets(draft, state).next().is_none() {
             let message = format!("no event leads out of state {:?}, and it is not final", state.name);
-            let hint = Some(format!("write {} if it is an end", assignment(report, "type", "\"final\"")));
+            let hint =
+                Some(format!("write {} if it is a final state", assignment(report, "type", "\"final\"")));
             report.warning(span, &path, message, hint);
         }
         let never = |transition: &&DraftTransition| {

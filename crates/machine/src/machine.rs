@@ -41,7 +41,7 @@ impl Machine {
         self.instances.len() as u64
     }
 
-    /// The number of instances in a state of this name, over all versions.
+    /// Counts the instances whose current state has the name `state`. The count covers all versions of this machine's definition.
     pub(crate) fn count_in(&self, state: &str) -> u64 {
         let places = self.places(state).into_iter();
         places.map(|(version, state)| self.counts[&version][usize::from(state.0)]).sum()

@@ -14,9 +14,9 @@ pub const SOURCE_BYTES_MAX: usize = 1024 * 1024;
 /// The result of parsing and checking a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checked {
-    /// The definition; `None` if and only if there are faults.
+    /// The parsed definition. `None` if and only if parsing or validation found errors, which are listed in `faults`.
     pub definition: Option<Arc<Definition>>,
-    /// The faults, in the order of the source.
+    /// The errors found in the definition, sorted by their position in its text.
     pub faults: Vec<Diagnostic>,
     /// The warnings, in the order of the source.
     pub warnings: Vec<Diagnostic>,

@@ -165,7 +165,8 @@ impl<'a> Parser<'a, '_> {
             }
         };
         let Some(kind) = kind else {
-            let what = format!("this does not work with {} and {}", left.kind.name(), right.kind.name());
+            let what =
+                format!("this operator does not work with {} and {}", left.kind.name(), right.kind.name());
             return Err(self.mistake_at(at, what));
         };
         let depth = left.depth.max(right.depth);
@@ -246,7 +247,7 @@ impl<'a> Parser<'a, '_> {
             }
             Token::Word("event") => {
                 let Some(payload) = self.names.event else {
-                    return Err(self.mistake_at(at, "there is no event here".to_owned()));
+                    return Err(self.mistake_at(at, "`event` is not available here".to_owned()));
                 };
                 let (place, kind) = self.field(payload, "the payload")?;
                 leaf(kind, Operation::Event(place))
@@ -400,7 +401,8 @@ impl<'a> Parser<'a, '_> {
             Some(other) => match SIGNS.iter().find(|sign| trimmed.starts_with(**sign)) {
                 Some(sign) if *sign != "=" => (Token::Sign(sign), sign.len()),
                 Some(_) => {
-                    let mut mistake = self.mistake_at(self.start, "`=` compares nothing".to_owned());
+                    let mut mistake =
+                        self.mistake_at(self.start, "`=` is not a comparison operator".to_owned());
                     mistake.hint = Some("write `==`".to_owned());
                     return Err(mistake);
                 }
@@ -423,14 +425,14 @@ impl<'a> Parser<'a, '_> {
                     Some((_, 't')) => '\t',
                     Some((_, c @ ('\\' | '\'' | '"'))) => c,
                     _ => {
-                        let what = "a backslash stands before n, t, a quote or a backslash";
+                        let what = "a backslash must be followed by n, t, a quote or a backslash";
                         return Err(self.mistake_at(self.start + at, what.to_owned()));
                     }
                 }),
                 c => value.push(c),
             }
         }
-        Err(self.mistake_at(self.start, "the text has no end".to_owned()))
+        Err(self.mistake_at(self.start, "the string has no closing quote".to_owned()))
     }
 
     fn unexpected(&self, wanted: &str) -> Mistake {
@@ -457,7 +459,7 @@ impl<'a> Parser<'a, '_> {
         let close = did_you_mean(name, known.clone()).map(|close| format!("did you mean {close:?}?"));
         let all = || {
             let known = known.into_iter().collect::<Vec<_>>().join(", ");
-            format!("there are {known}; a text has quotes, as in '{name}'")
+            format!("the known names are {known}; a string needs quotes, as in '{name}'")
         };
         let what = format!("unknown {what} {name:?}");
         Mistake { start: at, end: at + name.len(), what, hint: Some(close.unwrap_or_else(all)) }

@@ -1,4 +1,4 @@
-//! The queries of the registry. They answer in the types of the HTTP interface.
+//! Read-only queries on the `Registry`, which holds all machines and their instances. The queries return the types that the HTTP interface uses.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub enum QueryError {
     UnknownMachine {
         /// The requested machine name.
         machine: String,
-        /// The most similar name, if there is one.
+        /// An existing machine name that is similar to the requested name, for a "did you mean" hint.
         suggestion: Option<String>,
     },
     /// The machine does not have this version.
@@ -72,7 +72,7 @@ pub enum QueryError {
         machine: String,
         /// The requested state name.
         state: String,
-        /// The most similar name, if there is one.
+        /// An existing state name that is similar to the requested name, for a "did you mean" hint.
         suggestion: Option<String>,
     },
     /// The `where` expression of a list query is invalid.

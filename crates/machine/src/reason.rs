@@ -20,7 +20,7 @@ pub enum Reason {
     UnknownMachine {
         /// The requested machine name.
         machine: String,
-        /// The most similar name of a machine.
+        /// An existing machine name that is similar to the requested name, for a "did you mean" hint.
         close: Option<String>,
     },
     /// The machine has no instance with this id.
@@ -46,7 +46,7 @@ pub enum Reason {
     UnknownEvent {
         /// The name of the proposed event.
         event: String,
-        /// The most similar event.
+        /// An existing event name that is similar to the proposed name, for a "did you mean" hint.
         close: Option<String>,
     },
     /// The current state does not handle the event.
@@ -315,7 +315,7 @@ impl Reason {
         };
     }
 
-    /// Reads the reason from a reply.
+    /// Decodes the reason for a rejection from the fields of an encoded reply.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Reason, DecodeError> {
         let code = match fields.bytes(3)? {
             [byte] => RejectionCode::from_number(*byte),
@@ -382,7 +382,8 @@ fn numbered<T: Copy>(all: &[T], number: u64) -> Result<T, DecodeError> {
     found.copied().ok_or_else(|| fail("a part of a rejection is not known to this version"))
 }
 
-/// Writes the variant number of a reason as field 4, and up to two strings as fields 9 and 10.
+/// Encodes the common part of a rejection reason. The variant number `kind` becomes field 4 of the encoded reply, and the optional `names` become
+/// fields 9 and 10.
 fn put<'a, 'b>(writer: &'a mut Writer<'b>, kind: u64, names: [Option<&String>; 2]) -> &'a mut Writer<'b> {
     writer.number(4, kind);
     for (field, name) in [9, 10].into_iter().zip(names) {

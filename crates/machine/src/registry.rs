@@ -545,10 +545,11 @@ impl StateMachine for Registry {
         self.feed.keep_within(self.limits.feed_bytes_max);
     }
 
-    /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few thousand for a million instances.
-    /// A chunk or an instance is copied only if it changes before the snapshot is written.
+    /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few thousand pointers for a million instances. A chunk
+    /// or an instance is copied only if it changes before the snapshot is written.
     ///
-    /// The feature level is not needed: newer parts of the state, such as principals, stay empty until the cluster reaches their level.
+    /// Older releases can read the snapshot, although this method ignores the cluster's feature level. Newer parts of the state, such as principals,
+    /// stay empty until the cluster reaches the level that introduces them.
     fn snapshot(&self, _level: u16) -> Snapshot {
         let copy = Registry {
             limits: self.limits.clone(),

@@ -76,7 +76,7 @@ impl<V: Clone> SharedMap<V> {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }
 
-    /// The entries after this id, or all entries.
+    /// Iterates in key order over the map entries whose key is greater than `id`. If `id` is `None`, iterates over the whole map.
     pub(crate) fn after<'a>(&'a self, id: Option<&'a str>) -> impl Iterator<Item = (&'a Arc<str>, &'a V)> {
         let first = id.and_then(|id| self.chunks.range::<str, _>(up_to(id)).next_back());
         let first = first.map_or(Bound::Unbounded, |(lowest, _)| Bound::Included(&**lowest));

@@ -103,10 +103,10 @@ pub fn is_signed(public_key: &[u8; 32], text: &str, signature: &[u8; 64]) -> boo
 }
 
 impl SignedProposal {
-    /// Reads the text and checks its form, but not the signature.
+    /// Parses and validates the JSON text of this signed proposal. Does not verify the proposal's signature.
     ///
     /// # Errors
-    /// The first check that fails.
+    /// If the text is too long, is malformed, or contains an invalid proposal.
     pub fn read(&self) -> Result<Statement, CheckError> {
         at_most("the signed text", self.text.len(), SIGNED_BYTES_MAX)?;
         let malformed = |detail: String| CheckError::Malformed { detail: format!("signed text: {detail}") };

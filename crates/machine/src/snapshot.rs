@@ -134,11 +134,11 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
 
 /// Reads the numbers of definitions and instances from the end record of a snapshot. `None` if `last_bytes` does not end with such a record.
 pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
-    // Each record follows a four-byte prefix that holds its length. The length of the end record is unknown. So try each length, and check whether
-    // the prefix at that distance from the end holds this length.
+    // Find where the last record of the snapshot begins. Each record has a four-byte length prefix. Try each length `n`, and check whether the four
+    // bytes before the last `n` bytes hold the value `n`.
     //
-    // Bytes inside the end record cannot be mistaken for a prefix. The prefix of a short record has three zero bytes in a row, and the end record
-    // never contains three zero bytes in a row.
+    // Bytes inside the last record cannot be mistaken for a prefix. That record is short, so each prefix tried has three zero bytes in a row. The
+    // record itself never has three zero bytes in a row.
     (0..=last_bytes.len().checked_sub(4)?).find_map(|length| {
         let (prefix, record) = last_bytes[last_bytes.len().checked_sub(length + 4)?..].split_at(4);
         if prefix != u32::try_from(length).ok()?.to_le_bytes() {
@@ -284,7 +284,8 @@ fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
     }
 }
 
-// Snapshots store the cause of a transition as a number. These causes are not events, so their numbers are above all event numbers.
+// Snapshots store the cause of a transition as a number. A timeout, a forced transition and a migration are not events, so they get numbers above all
+// event numbers.
 const TIMEOUT: u64 = 1 << 16 | 1;
 const FORCE: u64 = 1 << 16 | 2;
 const MIGRATION: u64 = 1 << 16 | 3;

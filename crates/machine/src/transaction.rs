@@ -30,7 +30,7 @@ impl Registry {
                     before.push(self.image(machine, id));
                     self.propose(context, proposal, |data| Stamp::new(context, data), &meter)
                 }
-                // `Command::check` allows only creations and proposals as steps.
+                // `Command::check` ensures that a transaction contains only creations and proposals.
                 Command::Define { .. }
                 | Command::Signed(_)
                 | Command::Take(_)

@@ -231,7 +231,7 @@ impl States<'_, '_> {
         let Some(found) = find(members, "retain") else { return };
         let path = join(path, "retain");
         if !draft.is_final {
-            let hint = Some("write `type = \"final\"` if it is an end".to_owned());
+            let hint = Some("write `type = \"final\"` if it is a final state".to_owned());
             self.report.fault(found.key_span, &path, "only a final state has `retain`", hint);
             return;
         }
@@ -242,7 +242,7 @@ impl States<'_, '_> {
             }
             None => {
                 let hint = Some("write it as in \"90d\"".to_owned());
-                self.report.fault(found.item.span, &path, "this is no time up to 100 years", hint);
+                self.report.fault(found.item.span, &path, "expected a duration of at most 100 years", hint);
             }
         }
     }
@@ -257,7 +257,7 @@ impl States<'_, '_> {
                 self.report.fault(
                     alone.key_span,
                     &join(path, &alone.key),
-                    format!("`{}` stands alone", alone.key),
+                    format!("`{}` cannot be used alone", alone.key),
                     hint,
                 );
             }
@@ -265,8 +265,8 @@ impl States<'_, '_> {
         };
         let (timeout_path, then_path) = (join(path, "timeout"), join(path, "onTimeout"));
         if draft.is_final {
-            let hint = Some("remove it, or `type` if it is not an end".to_owned());
-            self.report.fault(timeout.key_span, &timeout_path, "a final state has no timeout", hint);
+            let hint = Some("remove it, or remove `type` if the state is not final".to_owned());
+            self.report.fault(timeout.key_span, &timeout_path, "a final state cannot have a timeout", hint);
             return;
         }
         let names = Names { context: self.context, event: None };
@@ -282,7 +282,7 @@ impl States<'_, '_> {
             self.report.fault(
                 then.key_span,
                 &then_path,
-                "a timeout needs no roles: nobody asks for it",
+                "`onTimeout` cannot have `roles`: no client proposes a timeout",
                 None,
             );
         }
@@ -290,7 +290,7 @@ impl States<'_, '_> {
         let limit = match duration_ms(text) {
             Some(limit_ms) if (1..=TIMEOUT_MS_MAX).contains(&limit_ms) => Some(TimeLimit::Fixed(limit_ms)),
             Some(_) => {
-                let message = "a timeout is between 1 millisecond and 100 years";
+                let message = "a timeout must be between 1 millisecond and 100 years";
                 self.report.fault(timeout.item.span, &timeout_path, message, None);
                 None
             }
@@ -299,7 +299,7 @@ impl States<'_, '_> {
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.') =>
             {
                 let hint = Some("write a number and its unit, as in \"15m\" or \"1h30m\"".to_owned());
-                self.report.fault(timeout.item.span, &timeout_path, "this is no duration", hint);
+                self.report.fault(timeout.item.span, &timeout_path, "invalid duration", hint);
                 None
             }
             None => self.expression(&timeout.item, &timeout_path, Type::Int, names).map(TimeLimit::Computed),

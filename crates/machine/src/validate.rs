@@ -203,7 +203,7 @@ fn states(
     for state in &drafts {
         if state.on_timeout.last().is_some_and(|last| limited(&last.target)) {
             let path = join(&join("states", &state.name), "onTimeout");
-            let hint = Some("end with a state that always has room".to_owned());
+            let hint = Some("end with a transition to a state without a limit".to_owned());
             reader.report.fault(
                 found.key_span,
                 &path,
@@ -259,7 +259,7 @@ impl States<'_, '_> {
             let on_path = join(&path, "on");
             draft.on = self.reactions(on, &on_path);
             if draft.is_final && !draft.on.is_empty() {
-                let hint = Some("remove `on`, or `type` if it is not an end".to_owned());
+                let hint = Some("remove `on`, or remove `type` if the state is not final".to_owned());
                 self.report.fault(on.key_span, &on_path, "a final state handles no events", hint);
             }
         }
@@ -283,7 +283,7 @@ impl States<'_, '_> {
             _ => {
                 let message = format!("unknown type {}", shown(kind));
                 let hint = did_you_mean(kind, ["final", "atomic"]).map_or_else(
-                    || "write \"final\" for an end, or leave `type` out".to_owned(),
+                    || "write \"final\" for a final state, or leave `type` out".to_owned(),
                     |name| format!("did you mean {name:?}?"),
                 );
                 self.report.fault(found.item.span, &path, message, Some(hint));

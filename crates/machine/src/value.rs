@@ -22,7 +22,8 @@ pub(crate) enum Value {
     Int(i64),
     String(String),
     Array(Vec<Item>),
-    /// Members in the order of the source. Invariant: no duplicate keys, because the parsers report and skip them.
+    /// The key-value pairs of a JSON object or TOML table, in the order of the source text. Invariant: the keys are unique, because the parsers
+    /// report and skip duplicates.
     Object(Vec<Member>),
     /// A value with a fault that the parser has reported already. Validation ignores it.
     Faulty,

@@ -9,7 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 pub(crate) struct Clock {
     start: Instant,
     tick: Duration,
-    /// The value of the steady clock at the start, in microseconds.
+    /// The value of the operating system's monotonic clock when the node started, in microseconds.
     steady_start_us: u64,
     /// Ticks that were skipped after pauses of the process.
     skipped: u64,

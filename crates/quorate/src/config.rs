@@ -32,7 +32,7 @@ pub struct Config {
     pub clock_drift_max_percent: u64,
     /// How many inputs may wait for the loop. Above that callers get `Overloaded`, and peers are read more slowly.
     pub inbox_len_max: usize,
-    /// How many bytes of commands may wait for the loop. Above that callers get `Overloaded`.
+    /// The most bytes of commands that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`.
     pub inbox_bytes_max: usize,
     /// The most inputs (proposals, messages and so on) that the node's main loop handles in one turn. The inputs of a turn share one disk write.
     pub turn_len_max: usize,
@@ -85,11 +85,13 @@ pub enum Reads {
     /// The leader asks a quorum whether it still leads, once for all waiting reads. Depends on no clock.
     #[default]
     Round,
-    /// The leader answers at once while a quorum has promised to vote for no other node; otherwise it asks a quorum.
-    /// This relies on clocks that run at the same speed, within [`Config::clock_drift_max_percent`]. After a start a
-    /// node does not vote for an election timeout, because it may have given such a promise. All nodes need the same
-    /// setting. Before you switch a node back to `Round` or shorten its `election_timeout`, stop it for the old
-    /// election timeout.
+    /// The leader confirms reads at once while it holds a lease: a quorum has promised not to vote for another node. Without a lease, the leader asks
+    /// a quorum whether it still leads.
+    ///
+    /// All nodes must use the same `Reads` setting. Their clocks must run at the same speed, within [`Config::clock_drift_max_percent`].
+    ///
+    /// After a node starts, it waits one election timeout before it votes, because an earlier promise may still be valid. Before you switch a node
+    /// back to `Round` or shorten its `election_timeout`, keep the node stopped for the length of the old election timeout.
     Lease,
 }
 
@@ -147,16 +149,25 @@ impl Config {
                 self.append_bytes_max <= COMMAND_BYTES_CAP,
                 "append_bytes_max must be at most 8 MiB: the entries of one message travel in one frame of 16 MiB",
             ),
-            (self.inbox_bytes_max >= self.command_bytes_max, "inbox_bytes_max must hold one command"),
-            (self.pending_bytes_max >= self.command_bytes_max, "pending_bytes_max must hold one command"),
+            (
+                self.inbox_bytes_max >= self.command_bytes_max,
+                "inbox_bytes_max must be at least command_bytes_max",
+            ),
+            (
+                self.pending_bytes_max >= self.command_bytes_max,
+                "pending_bytes_max must be at least command_bytes_max",
+            ),
             (
                 self.uncommitted_bytes_max >= self.command_bytes_max,
-                "uncommitted_bytes_max must hold one command",
+                "uncommitted_bytes_max must be at least command_bytes_max",
             ),
-            (self.window_bytes_max >= self.command_bytes_max, "window_bytes_max must hold one command"),
+            (
+                self.window_bytes_max >= self.command_bytes_max,
+                "window_bytes_max must be at least command_bytes_max",
+            ),
             (
                 self.uncommitted_bytes_max <= WRITE_BYTES_CAP && self.inflight_bytes_max <= WRITE_BYTES_CAP,
-                "uncommitted_bytes_max and inflight_bytes_max must be at most 256 MiB: what one turn brings is written at once \
+                "uncommitted_bytes_max and inflight_bytes_max must be at most 256 MiB: that much data may be written at once \
                  into one file of at most 1 GiB",
             ),
             (self.inflight_appends_max > 0, "inflight_appends_max must be at least 1"),
@@ -166,7 +177,7 @@ impl Config {
             ),
             (
                 self.segment_bytes >= 2 * self.command_bytes_max as u64 + SEGMENT_OVERHEAD_BYTES,
-                "segment_bytes must hold two of the largest commands and 64 KiB of frame",
+                "segment_bytes must be at least twice command_bytes_max plus 64 KiB",
             ),
             (
                 self.segment_bytes.is_multiple_of(512) && self.segment_bytes <= SEGMENT_BYTES_CAP,
@@ -189,27 +200,28 @@ impl Config {
         }
     }
 
-    /// The rules for times and versions, each with the message for a violation.
+    /// Checks the timing settings (tick, heartbeat, timeouts, clocks) and the limits on feature levels and on the wire version. For each rule,
+    /// returns whether the rule holds, and its error message.
     fn rules_of_time(&self) -> [(bool, &'static str); 12] {
         [
             (self.tick >= Duration::from_millis(1), "tick must be at least 1 ms"),
             (self.heartbeat >= self.tick, "heartbeat must be at least one tick"),
             (
                 self.election_timeout >= self.heartbeat * 3,
-                "election_timeout must be at least three heartbeats, or one lost heartbeat deposes a leader",
+                "election_timeout must be at least three heartbeats, or one lost heartbeat causes an election",
             ),
             (
                 self.proposal_timeout >= self.election_timeout,
-                "proposal_timeout must outlast an election_timeout",
+                "proposal_timeout must be at least election_timeout",
             ),
-            (self.read_timeout >= self.election_timeout, "read_timeout must outlast an election_timeout"),
+            (self.read_timeout >= self.election_timeout, "read_timeout must be at least election_timeout"),
             (
                 self.proposal_timeout <= TIMEOUT_CAP && self.read_timeout <= TIMEOUT_CAP,
                 "proposal_timeout and read_timeout must be at most a day",
             ),
             (
                 self.clock_skew_max >= self.heartbeat * 3,
-                "clock_skew_max must be at least three heartbeats: clocks are shown in the answers to those",
+                "clock_skew_max must be at least three heartbeats: nodes report their clocks in heartbeat replies",
             ),
             (self.feature_level_max != Some(0), "feature_level_max must be at least 1"),
             (self.engine_level_max != Some(0), "engine_level_max must be at least 1"),
@@ -219,14 +231,14 @@ impl Config {
             ),
             (
                 (1..=100).contains(&self.clock_drift_max_percent),
-                "clock_drift_max_percent must be between 1 and 100: no two clocks run alike",
+                "clock_drift_max_percent must be between 1 and 100: clocks always drift a little",
             ),
             (
                 self.lease().is_none_or(|lease| {
                     self.heartbeat < Duration::from_micros(lease.lease_us(lease.promise_us))
                 }),
-                "heartbeat must be shorter than a lease, which is election_timeout / (1 + clock_drift_max_percent / 100) less 1 ms: else \
-                 each ends before the next one begins",
+                "heartbeat must be shorter than a lease, which is election_timeout / (1 + clock_drift_max_percent / 100) minus 1 ms: otherwise \
+                 each lease expires before it is renewed",
             ),
         ]
     }

@@ -317,7 +317,7 @@ mod export {
             ("quorate_priority", "priority of this node as a leader, 0 to 100", status.priority),
             (
                 "quorate_rests",
-                "1 while this node lets others lead because it was too slow",
+                "1 while this node avoids leadership because it was too slow",
                 u64::from(status.rests),
             ),
             ("quorate_last_index", "last entry of the log", status.last_index),

@@ -118,9 +118,12 @@ impl<S> Node<S> {
         let handed = tokio::time::timeout(patience, self.transfer_leadership(None));
         match handed.await {
             Ok(Ok(leader)) => tracing::info!(node = status.node, leader, "handed its leadership over"),
-            Ok(Err(error)) => tracing::info!(node = status.node, %error, "stops as the leader"),
+            Ok(Err(error)) => tracing::info!(node = status.node, %error, "stopping while still the leader"),
             Err(_) => {
-                tracing::info!(node = status.node, "stops as the leader: no other node took over in time")
+                tracing::info!(
+                    node = status.node,
+                    "stopping while still the leader: no other node took over in time"
+                )
             }
         }
     }

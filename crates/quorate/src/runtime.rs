@@ -67,7 +67,7 @@ pub(crate) struct Loop {
     pub(crate) questions: Tickets<StatusAnswers>,
     pub(crate) operators: Tickets<oneshot::Sender<ClusterOutcome>>,
     pub(crate) traces: broadcast::Sender<ProposalTrace>,
-    /// The number of ticks that the replica has received: those of the clock without the skipped ones.
+    /// The total number of ticks that were passed to the replica. Ticks that were skipped after a process pause are not counted.
     pub(crate) ticked: u64,
     pub(crate) published_at: Instant,
     pub(crate) fsyncs: Recent,
@@ -296,7 +296,7 @@ impl Loop {
                 // Writing the new start number blocks the main loop. That is acceptable: it happens once, after the data
                 // folder was restored from an older copy, and before this node serves callers.
                 if let Err(error) = self.known_peers.start_above(known) {
-                    tracing::error!(%error, "cannot write the new start of this node, retrying");
+                    tracing::error!(%error, "cannot write the new start number of this node, retrying");
                 }
             }
             Effect::Superseded { by } => return Err(NodeError::Superseded { by: by.get() }),
@@ -417,7 +417,7 @@ impl Loop {
                 tracing::error!(node, term, "{what}");
             }
             Fact::Behind { last } => {
-                let what = "this node holds less than it acknowledged: its data directory is an older copy. It neither votes nor counts \
+                let what = "this node lacks data that it has acknowledged: its data directory is an older copy. It neither votes nor counts \
                             until it has caught up with a leader";
                 tracing::error!(node, term, last = %last, "{what}");
             }
@@ -535,7 +535,12 @@ fn tell_members(node: u64, index: u64, members: &Membership) {
 }
 
 fn tell_withheld(node: u64, from: NodeId, after_start: bool) {
-    tracing::debug!(node, from = from.get(), after_start, "does not vote because of a promise");
+    tracing::debug!(
+        node,
+        from = from.get(),
+        after_start,
+        "does not vote: the lease of a leader may still be valid"
+    );
 }
 
 /// Logs that the wall clock of node `whose` is far from the clocks of a quorum (`is_off`), or that it agrees with them again.
@@ -545,7 +550,7 @@ fn tell_clock(node: u64, whose: u64, by_ms: i64, is_off: bool) {
             node,
             whose,
             by_ms,
-            "the wall clock of node {whose} differs much from those of a quorum: check its time synchronisation (NTP, chrony). Entries \
+            "the wall clock of node {whose} differs too much from those of a quorum: check its time synchronisation (NTP, chrony). Entries \
              use the time of the quorum"
         );
     } else {
@@ -591,17 +596,15 @@ impl Clock {
 fn tell_damage(node: u64, term: u64, fact: &Fact) {
     match fact {
         Fact::Damaged { entries, first, last } => {
-            let what =
-                "the disk has lost entries: this node asks its peers for them, and does not lead before";
+            let what = "the disk has lost entries: this node asks its peers for them, and does not lead until it has them";
             tracing::error!(node, term, entries, first = %first, last = %last, "{what}");
         }
         Fact::StateLost { behind } => {
-            let what =
-                "the disk has lost the snapshot: this node asks its peers for one, and does not lead before";
+            let what = "the disk has lost the snapshot: this node asks its peers for one, and does not lead until it has one";
             tracing::error!(node, term, behind = %behind, "{what}");
         }
         Fact::CommittedElsewhere { last, by } => {
-            let what = "a node without its state has reported that these entries are committed";
+            let what = "a node that has lost its snapshot has reported that these entries are committed";
             tracing::info!(node, term, last = %last, by = by.get(), "{what}");
         }
         Fact::Repaired { entries, from } => {

@@ -414,7 +414,7 @@ async fn bind(listen: Listen, own_address: String) -> Result<Listener, StartErro
                 Ok(listener) => return Ok(listener),
                 Err(source) => source,
             };
-            return Err(StartError::System { what: "a socket that does not block", source });
+            return Err(StartError::System { what: "a non-blocking socket", source });
         }
         Listen::At(address) => address,
         Listen::OwnPeerAddress => own_address,

@@ -94,7 +94,7 @@ pub(crate) struct LogWorker {
     pub(crate) log: Log<RealDisk>,
     pub(crate) jobs: mpsc::Receiver<LogJob>,
     pub(crate) reader: mpsc::Sender<ReadJob>,
-    /// Asks the spare thread to prepare the file of the next log segment, with the given length.
+    /// Sends requests to the thread that prepares empty files for the next log segments (`SpareWorker`). Each request is the length of the file.
     pub(crate) spare_jobs: mpsc::Sender<u64>,
     /// Receives empty files for the next log segments from the thread that prepares them (`SpareWorker`). `None` means that the disk had no space for the file.
     pub(crate) spares: mpsc::Receiver<Option<Spare<File>>>,
@@ -201,7 +201,8 @@ impl LogWorker {
         Ok(())
     }
 
-    /// Gives the log a segment file that the spare thread has prepared, and requests the next file when the log needs one.
+    /// A background thread (`SpareWorker`) prepares empty files for the next log segments. This method passes a finished file to the log, and
+    /// requests another file if the log needs one.
     fn prepare_next_segment(&mut self) -> Result<(), NodeError> {
         if let Ok(spare) = self.spares.try_recv() {
             self.log.take_spare(spare);
@@ -245,7 +246,7 @@ impl ReaderWorker {
                 Err(LogError::Compacted { .. }) => Vec::new(),
                 // The log was damaged while the node ran. Stop the node: the next start checks the whole log and finds any other damage too.
                 Err(error @ LogError::Corrupt { .. }) => {
-                    let advice = "start the node again: it gets from its peers what its disk has lost";
+                    let advice = "start the node again: it will fetch the lost data from its peers";
                     return Err(NodeError::Disk(format!("{error}; {advice}")));
                 }
                 read => read.map_err(failed)?,
@@ -291,7 +292,7 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
 }
 
 impl<S: StateMachine> ApplierWorker<S> {
-    /// Runs until the loop has ended and all its batches are applied.
+    /// Runs the applier thread until the node's main loop has ended and all queued jobs are done.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(job) = self.jobs.blocking_recv() {
             match job {

@@ -38,9 +38,9 @@ pub struct Applier<S: StateMachine> {
     state_hash: u64,
     /// The newest committed membership and the index of its entry.
     membership: Option<(Index, Arc<Membership>)>,
-    /// The feature level. Invariant: never falls.
+    /// The cluster's feature level: the version of the rules for applying entries. Invariant: the level never decreases.
     level: Level,
-    /// The highest level that this binary understands.
+    /// The highest feature level (version of the rules for applying entries) that this binary supports.
     understood: Level,
     /// State marks (state hashes for comparison with the peers) since the last report to the replica.
     marks: Vec<StateMark>,
@@ -211,8 +211,8 @@ impl<S: StateMachine> Applier<S> {
         applied
     }
 
-    /// Applies a command. After `Ok`, the reply is in `self.reply`, which is empty before. A repeated request gets its first answer, even if the
-    /// state has changed since.
+    /// Applies a command. `self.reply` must be empty on entry, and holds the reply if the result is `Ok`. A repeated request gets the same reply as
+    /// the first time, even if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
         let envelope = CommandEnvelope::decode(bytes).map_err(|error| ProposeError::Malformed(error.what))?;
         let CommandEnvelope { kind, request_id, actor, node_session, age_ms, body, .. } = envelope;
@@ -357,11 +357,15 @@ impl<S: StateMachine> Applier<S> {
         (meta, Box::new(write))
     }
 
-    /// Replaces state and tables by those of the snapshot `meta`, as [`snapshot`](Self::snapshot) wrote them.
+    /// Restores the state machine and the client sessions from a snapshot. `meta` describes the snapshot, and `source` supplies the bytes that
+    /// [`snapshot`](Self::snapshot) wrote.
     ///
     /// # Errors
-    /// If the source cannot be read, exceeds the limits, or holds more than a state. The kind `Unsupported` means that a newer binary wrote the
-    /// snapshot and that nothing is damaged; a [`LevelTooNew`] is found before anything is read. After an error this applier must not be used.
+    /// If `source` cannot be read, if the sessions in it exceed their limits, or if bytes remain after the state machine has read its state. After an
+    /// error, this applier must not be used.
+    ///
+    /// The error kind `Unsupported` means that the snapshot is not damaged, but needs a newer binary. If the snapshot's feature level is too new
+    /// ([`LevelTooNew`]), the call fails before it reads from `source`.
     pub fn restore(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
         assert!(meta.last.index > self.applied.index, "a snapshot never replaces a newer state");
         LevelTooNew::check(meta.level, self.understood)
@@ -417,8 +421,8 @@ fn session_of(entry: &Entry) -> Option<u128> {
     }
 }
 
-/// The result for the caller. The tables do not keep the reason why a command was refused, because two binaries may word it differently. So the
-/// command is decoded once more to find the reason.
+/// Converts the stored answer `kept` into the result for the caller. If the command failed to decode, this function decodes it again to get the error
+/// text. The text is not part of the replicated state, because two versions of the program may word it differently.
 fn result<S: StateMachine>(kept: &Kept, body: &Bytes) -> Result<(), ProposeError> {
     match kept {
         Kept::Reply(_) => Ok(()),

@@ -39,7 +39,7 @@ impl ApplyQueue {
         self.installing.is_some() || self.restoring > self.applied
     }
 
-    /// A snapshot up to `last` is being installed. It replaces the entries that were not handed over.
+    /// Records that a snapshot up to index `last` is being installed. The snapshot replaces the entries that the applier has not received yet.
     pub(crate) fn on_installing(&mut self, last: Index) {
         assert!(last > self.through, "an installed snapshot is newer than all entries that may be applied");
         self.installing = Some(last);

@@ -23,7 +23,8 @@ impl Asker {
     }
 }
 
-/// The waiting callers with requests of one kind, by request number.
+/// A table of callers that wait for an answer. `T` is the type of their requests, for example a proposal. The key is a number that this node gives to
+/// each request.
 #[derive(Debug)]
 pub(crate) struct Callers<T> {
     /// The callers, sorted by request number. If a caller is answered before an older caller, its slot becomes `None`. Invariant: the first slot is

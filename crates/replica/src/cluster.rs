@@ -71,7 +71,7 @@ pub enum ClusterError {
     #[error("this node was removed from the cluster: nothing was changed")]
     Removed,
     /// Too many requests are waiting. Nothing was changed.
-    #[error("too many changes of the cluster wait already: nothing was changed")]
+    #[error("too many cluster changes are waiting: nothing was changed")]
     Overloaded,
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]

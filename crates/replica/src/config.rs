@@ -63,7 +63,8 @@ pub struct ReplicaConfig {
     pub snapshot_pin_ticks: u64,
     /// The most bytes of log that are kept for a peer that fetches a snapshot. Beyond that, the peer must fetch a newer snapshot.
     pub snapshot_pin_log_bytes_max: u64,
-    /// The most proposals whose steps are recorded at the same time. The steps of further ones are not recorded.
+    /// The maximum number of proposals that this node traces at the same time, for `--explain` or for distributed tracing. Further proposals run
+    /// without a trace.
     pub explain_len_max: usize,
 }
 

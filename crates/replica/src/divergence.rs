@@ -104,7 +104,8 @@ impl Divergence {
     }
 }
 
-/// Whether state marks from a peer are valid: not too many, in ascending order, and at multiples of `STATE_MARK_EVERY`.
+/// Whether the state hashes that a peer has sent are well-formed. There must not be too many, and their log indices must be ascending multiples of
+/// `STATE_MARK_EVERY`.
 pub(crate) fn is_sound(marks: &[StateMark]) -> bool {
     let has_mark = |mark: &StateMark| mark.index.0.is_multiple_of(STATE_MARK_EVERY);
     marks.len() <= STATE_MARKS_LEN_MAX

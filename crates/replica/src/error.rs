@@ -61,7 +61,7 @@ pub enum ProposeError {
     Malformed(String),
     /// The command was applied, but this node cannot deliver the reply: it does not decode, because the nodes run different versions, or it is
     /// too large to be sent from the leader to this node. Do not retry without a request id.
-    #[error("the proposal was applied, but its reply cannot be given on this node: {0}")]
+    #[error("the proposal was applied, but this node cannot return its reply: {0}")]
     ReplyMalformed(String),
     /// The node is stopping or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]
@@ -102,13 +102,13 @@ pub enum ReadError {
         leader: Option<NodeId>,
     },
     /// Too many reads are waiting.
-    #[error("overloaded: too many reads wait")]
+    #[error("overloaded: too many reads are waiting")]
     Overloaded,
     /// The disk of this node is full, so it does not receive the entries that the read must see. Ask another node.
     #[error("the disk of this node is full: it does not receive the entries that the read must see")]
     DiskFull,
     /// This node was removed from the cluster, so it does not receive new entries. Ask another node.
-    #[error("this node was removed from the cluster: its state is old")]
+    #[error("this node was removed from the cluster: its state is outdated")]
     Removed,
     /// The leader was not confirmed by a quorum in time.
     #[error("no quorum answered in time")]

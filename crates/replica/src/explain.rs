@@ -34,7 +34,7 @@ impl Trace {
         }
     }
 
-    /// Adds the last step, the answer of the state machine, and returns all steps.
+    /// Ends the trace of a proposal: records that the state machine has applied the proposal. Returns all recorded steps.
     pub fn finish(mut self, now_us: u64) -> Vec<Step> {
         self.add(now_us, StepKind::Applied);
         self.steps
@@ -50,7 +50,7 @@ pub struct LeaderTrace {
     pub traceparent: String,
     /// The W3C baggage.
     pub baggage: Option<String>,
-    /// The steps that the leader recorded.
+    /// The progress of the proposal, as the leader recorded it: steps such as "appended" and "committed".
     pub trace: Trace,
 }
 

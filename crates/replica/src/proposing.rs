@@ -76,8 +76,8 @@ impl Replica {
         self.leads() && self.apply.through.0 - self.apply.applied.0 > self.config.apply_lag_len_max
     }
 
-    /// Adds a proposal to those that are sent in this turn. Records its steps, if the caller wants that and the limit of recorded proposals is not
-    /// reached.
+    /// Queues a proposal to be sent in this turn. If `explain` is set, also starts a trace of the proposal's progress, unless `explain_len_max`
+    /// proposals are already being traced.
     fn admit(&mut self, asker: Asker, command: Command, bytes: usize, explain: bool, timeout: u64) {
         let (number, now_us) = (self.next_number(), self.now.monotonic_us);
         let mut trace = None;
@@ -404,7 +404,8 @@ impl Replica {
                 if is_own {
                     self.proposals.session.on_opened(&outcome);
                 }
-                // The proposals that waited for the session get their request ids now. If the opening failed, they trigger another attempt.
+                // This node's attempt to open its own session has ended. Retry the proposals that waited for a request id from that session. If the
+                // attempt failed, the retry starts a new attempt.
                 for number in std::mem::take(&mut self.proposals.unnamed) {
                     self.proposals.callers.send_at(number, self.tick);
                 }

@@ -66,7 +66,8 @@ impl Replica {
         len as u64
     }
 
-    /// A read request was refused. Its local reads are tried again, from the tick `not_before` on.
+    /// Handles the refusal of the read index request `number`, which several reads may share. Reads of local callers are retried at tick `not_before`
+    /// or later. Reads of peers get the answer `NotLeader`.
     pub(crate) fn on_read_refused(&mut self, number: u64, not_before: u64) {
         let (peers, len) = self.reads.end(number, None);
         if len > peers.len() {

@@ -332,13 +332,13 @@ impl Replica {
     /// Handles a peer that refuses the connection because it has seen a newer start of this node. `known` is the number of that start. Either this
     /// node runs on an older copy of its data folder, or a second process has started on a copy.
     ///
-    /// On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged. The peer keeps refusing. Once the
-    /// mark is durable, the next refusal has one of two results:
-    /// - If the peer accepted this process earlier, a second process has replaced this one. This process stops.
-    /// - Otherwise this process takes a start number above `known`, which the peer accepts.
+    /// The node reacts in two steps:
+    /// 1. On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged. The peer keeps refusing.
+    /// 2. Once the mark is durable, the node acts on the next refusal. If the peer accepted this process earlier, a second process has replaced it,
+    ///    so this process stops. Otherwise this process takes a start number above `known`.
     ///
-    /// The node may catch up with the leader between two refusals, which clears the mark. A repeated refusal with the same `known` still has one of
-    /// the two results above. If it only set the mark again, the node might never raise its start number.
+    /// Between the two steps, the node may catch up with the leader, which clears the mark. The next refusal with the same `known` still leads to
+    /// step 2. Otherwise the node could repeat step 1 for ever.
     fn on_older_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;

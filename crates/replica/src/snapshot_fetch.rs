@@ -21,7 +21,7 @@ pub(crate) struct Fetcher {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Fetch {
-    /// The node that supplies the pieces.
+    /// The node from which the snapshot is fetched.
     pub(crate) source: NodeId,
     /// The last entry of the snapshot.
     pub(crate) last: EntryId,
@@ -67,7 +67,7 @@ impl Fetcher {
         true
     }
 
-    /// The pieces to request now.
+    /// Returns the numbers of the snapshot pieces to request now, and marks them as requested.
     pub(crate) fn wanted(&mut self, config: &ReplicaConfig) -> Vec<u64> {
         let Some(fetch) = &mut self.fetch else { return Vec::new() };
         // Request only piece 0 until it is stored: the total number of pieces is unknown before that.
@@ -143,7 +143,7 @@ impl Fetcher {
         }
         fetch.heard_tick = tick;
         fetch.retries += 1;
-        // Pieces that have arrived may still wait for the disk. They are not requested again.
+        // Do not request the snapshot pieces below `come` again: they have arrived, even if they are not on disk yet.
         fetch.asked = fetch.come;
         if fetch.retries > RETRIES_MAX {
             self.fetch = None;
@@ -162,7 +162,7 @@ impl Fetcher {
 pub(crate) struct Supplier {
     /// The requests of peers for snapshot pieces, oldest first. Invariant: the queue holds at most `snapshot_asks_len_max` requests.
     asks: VecDeque<Ask>,
-    /// The number of pieces that are being read.
+    /// The number of snapshot pieces that are being read from disk.
     reading: usize,
     /// How many bytes the rate limit allows to be sent now. Negative after a piece that was larger than the remaining credit.
     credit_bytes: i64,
@@ -204,7 +204,8 @@ impl Supplier {
         self.pins.retain(|_, (_, at)| *at + config.snapshot_pin_ticks > tick);
     }
 
-    /// The next piece to read, if the rate allows it.
+    /// Takes the oldest request for a snapshot piece from the queue. Returns `None` if the queue is empty, if the limit on the send rate is reached,
+    /// or if too many disk reads are running.
     pub(crate) fn next(&mut self) -> Option<Ask> {
         if self.credit_bytes <= 0 || self.reading >= READS_MAX {
             return None;
@@ -231,7 +232,7 @@ impl Supplier {
     }
 }
 
-/// After this many retries without an answer, another source may be tried.
+/// A node ends a snapshot download after this many retries without progress. It can then fetch a snapshot from another node.
 const RETRIES_MAX: u64 = 3;
 /// The maximum number of queued requests for snapshot pieces from one peer, so that one peer cannot fill the queue that all peers share.
 const ASKS_OF_PEER_MAX: usize = 32;

@@ -57,7 +57,7 @@ impl Replica {
                 self.send(source, PeerMessage::SnapshotAsk { last, piece });
             }
             let due = self.fetch_told_tick + self.config.snapshot_retry_ticks <= self.tick;
-            // Never send `SnapshotFetching` to this node itself: a node with a damaged log may become the leader while it fetches a snapshot.
+            // Never send `SnapshotFetching` to this node itself: peers may repair its log while it fetches a snapshot, and then it can become the leader.
             let is_elsewhere = |leader: &NodeId| *leader != source && *leader != self.raft.node();
             if let Some(leader) = self.raft.leader().filter(is_elsewhere)
                 && due

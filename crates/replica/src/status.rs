@@ -66,7 +66,7 @@ pub struct ReplicaMetrics {
     pub reads_by_lease: u64,
     /// Reads (local or forwarded by peers) for which this node confirmed its leadership with a round of heartbeats.
     pub reads_by_round: u64,
-    /// Reads refused.
+    /// The number of read requests from local callers that this node has refused.
     pub reads_refused: u64,
     /// Entries handed to the applier.
     pub entries_handed: u64,
@@ -109,7 +109,7 @@ impl Histogram {
     /// The number of buckets. The last bucket counts durations of about 34 seconds and more.
     pub const BUCKETS: usize = 27;
 
-    /// Counts one duration.
+    /// Adds a duration of `us` microseconds to the histogram.
     pub fn observe(&mut self, us: u64) {
         let bits = (u64::BITS - us.leading_zeros()) as usize;
         self.buckets[bits.min(Histogram::BUCKETS - 1)] += 1;

@@ -18,7 +18,7 @@ pub(crate) struct Timer {
     /// The wake entry that was proposed and is not applied yet: its proposal number, and its index once it is appended. There is at most one. `None`
     /// after a change of the leadership, because the entry may be lost.
     pub(crate) wake: Option<(u64, Option<Index>)>,
-    /// Before this tick no wake entry is proposed, because the last one was refused.
+    /// If a proposal to fire the state machine's timer was refused, the leader waits until this tick before it tries again.
     not_before: u64,
 }
 
@@ -55,8 +55,8 @@ impl Replica {
         self.timer.wake = Some((self.propose_own(CommandKind::Wake, Bytes::new()), None));
     }
 
-    /// The tick in which the next wake entry is due. None if this node does not lead, if the state machine has no timer, or while a wake entry
-    /// is on its way.
+    /// Returns the tick at which the leader should propose the log entry that fires the state machine's timer. Returns `None` if this node does not
+    /// lead, if no timer is set, or if such an entry is already proposed but not applied yet.
     pub(crate) fn next_wake_tick(&self) -> Option<u64> {
         let wake_at_ms = self.timer.wake_at_ms?;
         if self.timer.wake.is_some() {

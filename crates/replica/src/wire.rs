@@ -9,7 +9,7 @@ use crate::state_machine::DecodeError;
 
 /// A type that can be encoded into, and decoded from, a message between nodes.
 pub(crate) trait Wire: Sized {
-    /// Appends the value.
+    /// Encodes `self` and appends the bytes to the message in `out`.
     fn put(&self, out: &mut Writer);
 
     /// Reads a value. Bytes are not copied: they share the memory of the message.

@@ -118,7 +118,7 @@ async fn encrypt(
         greeted = tokio::time::timeout(app.timeouts.header, greeting) => match greeted {
             Ok(Ok((stream, shown))) => Some((stream, Access::ByCertificate(shown))),
             Ok(Err(error)) => {
-                tracing::debug!(%error, "a client connection was not encrypted");
+                tracing::debug!(%error, "the TLS handshake with a client failed");
                 None
             }
             Err(_) => None,

@@ -141,7 +141,8 @@ pub(crate) async fn recheck(app: &App, caller: Option<&Caller>) -> Result<(), Fa
         }
         None if caller.is_node() || app.access.operators.contains(&caller.name) => true,
         None => {
-            // Use this node's copy of the table without asking the leader, so that an election does not end the streams of certificate holders.
+            // This caller authenticated with a certificate. Read its roles from the local state, without asking the leader. Otherwise an election
+            // could make this check fail and close the caller's stream.
             let table = app.node.read_stale(Registry::principals).await;
             let table = table.map_err(|error| Failure::read(&error))?.value;
             certificate_grants(app, &table, &caller.name) == caller.grants

@@ -195,7 +195,8 @@ impl App {
         rejection
     }
 
-    /// Reads the registry with the consistency of the request.
+    /// Runs the closure `read` on the replicated state (`Registry`: all machine definitions and instances). Uses the read consistency that the client
+    /// requested.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         call: &Call,
@@ -248,7 +249,7 @@ pub(crate) fn now_ms() -> u64 {
 /// How long a handler waits beyond a proposal's timeout, so that the node can report the timeout itself.
 const NODE_SLACK: Duration = Duration::from_millis(500);
 
-/// The timeout for looking up the allowed events that are added to a rejection.
+/// A rejection lists the events that the instance's state allows. This is the timeout for looking up those events.
 const ALLOWED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The result of a read, and for a stale read its age.

@@ -25,7 +25,8 @@ struct Window {
 }
 
 impl Audit {
-    /// Writes one line. `principal`: `None` if the caller is unknown.
+    /// Writes one line to the audit log about an allowed or denied request, unless the log's rate limit is reached. `principal` is the caller's name,
+    /// or `None` if the caller is unknown.
     pub(crate) fn note(&self, principal: Option<&str>, method: &str, path: &str, allowed: bool) {
         let limit = if allowed { &self.allowed } else { &self.denied };
         let Some(omitted) = limit.admit(Instant::now()) else { return };

@@ -213,7 +213,7 @@ impl Call {
             Some("stale") => Ok(Consistency::Stale),
             Some(other) => Err(Failure::malformed(
                 format!("invalid value {other:?} for the parameter consistency"),
-                "write linearizable, which is the default, or stale: what the node that is asked has applied",
+                "write linearizable, which is the default, or stale, which reads the local state of this node",
             )),
         }
     }
@@ -231,7 +231,7 @@ impl Call {
                 ProblemCode::UnsupportedMediaType,
                 format!(
                     "the body is {}, this route reads application/json",
-                    other.unwrap_or("of no named type")
+                    other.unwrap_or("sent without Content-Type")
                 ),
                 "send the header `Content-Type: application/json`",
             )),
@@ -254,7 +254,7 @@ impl Call {
         let age_ms = self.header(QUORATE_AGE_MS)?.unwrap_or("0");
         let age_ms = age_ms.parse().map_err(|_| {
             Failure::malformed(
-                format!("Quorate-Age-Ms is {age_ms:?}, which is no number of milliseconds"),
+                format!("Quorate-Age-Ms is {age_ms:?}, which is not a number of milliseconds"),
                 "send how many milliseconds ago the request was sent for the first time",
             )
         })?;
@@ -290,9 +290,10 @@ impl Call {
     pub(crate) fn needs_reason(&self, reason: Option<&str>) -> Result<(), Failure> {
         match reason.is_some_and(|reason| !reason.trim().is_empty()) {
             true => Ok(()),
-            false => {
-                Err(Failure::malformed("a change by force needs a reason", "say why: the record keeps it"))
-            }
+            false => Err(Failure::malformed(
+                "a change by force needs a reason",
+                "give a reason: it is stored with the change",
+            )),
         }
     }
 
@@ -333,7 +334,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure>
     let read = text.map_or_else(|_| serde_json::from_slice(bytes), serde_json::from_str);
     let read = read.map_err(|error| Failure::json(&error))?;
     check_json(text.unwrap_or_default()).map_err(|fault| {
-        Failure::malformed(fault.to_string(), "send each key once, and numbers beyond 64 bits as texts")
+        Failure::malformed(fault.to_string(), "send each key once, and numbers beyond 64 bits as strings")
     })?;
     Ok(read)
 }

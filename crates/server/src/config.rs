@@ -174,7 +174,7 @@ pub struct Override {
     pub key: String,
     /// The value as text.
     pub value: String,
-    /// The flag, for messages and `config dump`: `--listen-api`.
+    /// The command-line flag that gave this value, such as `--listen-api`. Error messages and the output of `config dump` show this flag.
     pub flag: String,
 }
 
@@ -390,7 +390,7 @@ impl ServerConfig {
             let Some(told) = told else { continue };
             if listed {
                 faults.push(format!(
-                    "{key}: cluster.members says where this node is reached; leave one of them out"
+                    "{key}: cluster.members already gives the address of this node; remove one of the two settings"
                 ));
             }
             if let Err(what) = host_and_port(told) {

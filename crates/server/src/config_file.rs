@@ -28,7 +28,7 @@ struct Reader<'a> {
     config: &'a mut ServerConfig,
     path: &'a Path,
     text: &'a str,
-    /// The faults with their position in the text.
+    /// The errors found in the config file. Each item is a byte offset in the file and an error message.
     faults: Vec<(usize, String)>,
 }
 
@@ -44,7 +44,7 @@ impl Reader<'_> {
                 | DeValue::Datetime(_)
                 | DeValue::Array(_) => {
                     let what = format!(
-                        "unknown key `{}`: settings stand in sections, as in [listen]",
+                        "unknown key `{}`: settings belong in sections, as in [listen]",
                         section.get_ref()
                     );
                     self.fault(section.span().start, &what);
@@ -97,7 +97,7 @@ impl Reader<'_> {
 fn member(value: &Spanned<DeValue<'_>>) -> Result<MemberSettings, (usize, String)> {
     let at = value.span().start;
     let DeValue::Table(table) = value.get_ref() else {
-        return Err((at, "cluster.members: a member is a table with id, peer and perhaps api".to_owned()));
+        return Err((at, "cluster.members: a member is a table with id, peer and optionally api".to_owned()));
     };
     let (mut id, mut peer, mut api) = (None, None, None);
     for (name, value) in table {
@@ -107,7 +107,7 @@ fn member(value: &Spanned<DeValue<'_>>) -> Result<MemberSettings, (usize, String
             "api" => &mut api,
             other => {
                 let near = quorate_machine::did_you_mean(other, ["id", "peer", "api"]);
-                let hint = near.map_or("a member has id, peer and perhaps api".to_owned(), |near| {
+                let hint = near.map_or("a member has id, peer and optionally api".to_owned(), |near| {
                     format!("did you mean `{near}`?")
                 });
                 return Err((name.span().start, format!("cluster.members: unknown key `{other}`; {hint}")));

@@ -35,7 +35,7 @@ pub(crate) struct Connection {
 pub(crate) enum Access {
     /// The server has no certificates: all clients may do everything.
     Open,
-    /// A client needs a valid certificate or a token, except for the probes.
+    /// A client needs a valid certificate or a token, except on public routes such as the health checks `/livez` and `/readyz`.
     ByCertificate(Option<Shown>),
 }
 
@@ -116,7 +116,8 @@ impl Connection {
         Exchange { held: self.hold(), number }
     }
 
-    /// Checks the connection. It is idle after `idle_max` without a request.
+    /// Returns whether the connection is in use, idle or stalled. Idle: no request has been open for `idle_max`. Stalled: the client has not read an
+    /// answer in time.
     pub(crate) fn condition(&self, idle_max: Duration) -> Condition {
         let (state, now) = (self.state(), Instant::now());
         if state.open.values().flatten().any(|deadline| *deadline <= now) {

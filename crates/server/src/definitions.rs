@@ -151,7 +151,10 @@ fn format(call: &Call) -> Result<Format, Failure> {
         Some("application/json") => Ok(Format::Json),
         other => Err(Failure::new(
             ProblemCode::UnsupportedMediaType,
-            format!("a definition is TOML or JSON, the body is {}", other.unwrap_or("of no named type")),
+            format!(
+                "a definition is TOML or JSON, the body is {}",
+                other.unwrap_or("sent without Content-Type")
+            ),
             "send the header `Content-Type: application/toml` or `Content-Type: application/json`",
         )),
     }
@@ -176,7 +179,7 @@ async fn check_migration(app: &App, definition: &Arc<Definition>) -> Result<(), 
     let Ok(Some((state, version))) = unknown.map(|found| found.value) else { return Ok(()) };
     Err(Failure::new(
         ProblemCode::InvalidDefinition,
-        format!("`migrate.states` renames {state:?}, which is no state of version {version}"),
+        format!("`migrate.states` renames {state:?}, which is not a state of version {version}"),
         format!("`quorate machine {} --version {version}` shows its states", definition.name()),
     ))
 }
@@ -191,7 +194,7 @@ fn became_new(defined: &Defined) -> Result<bool, Failure> {
             ProblemCode::VersionConflict,
             format!("machine {machine:?} has another definition as version {version}, with the hash {hash}"),
             format!(
-                "raise the version in the definition to {} or more: a version that was applied stands for ever",
+                "raise the version in the definition to {} or more: an applied version cannot be changed",
                 version.saturating_add(1)
             ),
         ),
@@ -208,7 +211,7 @@ fn became_new(defined: &Defined) -> Result<bool, Failure> {
         DefineOutcome::Full { bytes_max } => (
             ProblemCode::LimitReached,
             format!("instances and definitions take {bytes_max} bytes of memory, which is the limit"),
-            "delete instances that have ended: `retain` does so by itself".to_owned(),
+            "delete instances in final states: `retain` does this automatically".to_owned(),
         ),
         DefineOutcome::HashMismatch { .. } | DefineOutcome::Invalid => (
             ProblemCode::InvalidDefinition,

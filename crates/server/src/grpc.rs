@@ -202,8 +202,9 @@ impl Caller {
     fn request(&self, method: Method, uri: &str, body: Body) -> Result<Request, Status> {
         let mut request = Request::new(body);
         *request.method_mut() = method;
-        *request.uri_mut() =
-            uri.parse().map_err(|_| Status::invalid_argument("a field cannot be in a path"))?;
+        *request.uri_mut() = uri
+            .parse()
+            .map_err(|_| Status::invalid_argument("a field has a value that is not valid in a URL"))?;
         request.headers_mut().extend(self.headers.clone());
         let json = header::HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::CONTENT_TYPE, json);
@@ -312,7 +313,7 @@ async fn watch(
                     Ok(()) => continue,
                     Err(failure) => Err(status(&failure.into_problem())),
                 },
-                () = app.stopping.cancelled() => Err(Status::unavailable("this node stops")),
+                () = app.stopping.cancelled() => Err(Status::unavailable("this node is stopping")),
                 () = sender.closed() => return,
             };
             let ends = message.is_err();
@@ -378,7 +379,7 @@ fn to_json(message: &DynamicMessage) -> Result<Map<String, Value>, Status> {
     let value = message.serialize_with_options(serde_json::value::Serializer, &options);
     let mut value = value.map_err(|error| Status::internal(error.to_string()))?;
     read_objects(&mut value)?;
-    let Value::Object(fields) = value else { return Err(Status::internal("a message is an object")) };
+    let Value::Object(fields) = value else { return Err(Status::internal("the message is not an object")) };
     Ok(fields)
 }
 
@@ -395,8 +396,8 @@ fn read_objects(value: &mut Value) -> Result<(), Status> {
             let read = serde_json::from_str(&text)
                 .map_err(|error| error.to_string())
                 .and_then(|found| read.map(|()| found));
-            *value =
-                read.map_err(|what| Status::invalid_argument(format!("{name} is no JSON object: {what}")))?;
+            *value = read
+                .map_err(|what| Status::invalid_argument(format!("{name} is not a JSON object: {what}")))?;
             Ok(())
         }),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),

@@ -63,8 +63,8 @@ pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
-    // `App::place` also starts the change feed, so it is called even if the request has no start position (`from`). The hook must store the hash that
-    // identifies the feed, and that hash exists only after the feed has started.
+    // `App::place` validates the hook's start position (`from`) in the change feed. It also starts the feed if necessary, so call it even without
+    // `from`. The hook stores the hash that identifies the feed, and only a started feed has this hash.
     let place = app.place(from).await?;
     let place = from.map(|_| place);
     let cluster = app.feed_word().await;
@@ -208,7 +208,7 @@ impl Courier {
         for failed in 1.. {
             let Err(error) = self.send(hook, event, body.clone()).await else { return };
             if told.as_ref() != Some(&error) {
-                tracing::warn!(hook = name, error, "a hook does not take an event");
+                tracing::warn!(hook = name, error, "cannot deliver an event to a hook");
                 self.report(name, hook, before, Some(error.clone())).await;
                 told = Some(error);
             }

@@ -169,5 +169,5 @@ const NEWS_LEN_MAX: usize = 256;
 pub(crate) const PAGE_LEN: usize = 1_000;
 /// The pause between two reads of the feed, so that events are read in batches.
 pub(crate) const GATHER_TIME: Duration = Duration::from_millis(2);
-/// The interval at which the hub removes disconnected readers.
+/// The interval at which disconnected readers of the change feed are unsubscribed.
 pub(crate) const CLEAN_INTERVAL: Duration = Duration::from_secs(1);

@@ -55,14 +55,16 @@ enum Slot {
     Open(u64, Held),
 }
 
-/// The unanswered lines of a batch, in one queue for each instance. The key is a hash; a collision makes two instances share a queue.
+/// The unanswered proposals of one batch request from a client, in one queue for each instance. The map key is a hash of the machine name and the
+/// instance id. If two hashes collide, the two instances share a queue.
 struct Lanes {
     app: App,
     timeout: Option<Duration>,
     open: Mutex<HashMap<u64, Lane>>,
 }
 
-/// The queue of unanswered batch lines for one instance. Only the first line was sent to the node.
+/// A queue of unanswered proposals that belong to the same client request and the same instance. Only the proposal at the front can be in progress.
+/// The others wait for its answer.
 struct Lane {
     /// The proposal that was sent for the first batch line in this queue. It is `None` in two cases:
     /// - [`Answers`] has taken the proposal and is awaiting it.
@@ -82,7 +84,7 @@ pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure
     let headers = call.write_headers()?;
     if headers.request_id.is_some() {
         return Err(Failure::malformed(
-            "a request id stands in each line, and not in the headers",
+            "put a request id in each line, not in the headers",
             r#"write {"machine":"job","id":"1","event":"start","key":"k1"}"#,
         ));
     }
@@ -160,7 +162,8 @@ impl Intake {
 }
 
 impl Lanes {
-    /// Sends a line to the node, or queues it if an earlier line for the same instance has no answer yet.
+    /// Sends one proposal of a batch request to the node. If an earlier proposal of the batch for the same instance has no answer yet, queues the new
+    /// proposal instead.
     fn add(&self, lane: u64, line: CheckedLine) {
         match self.open().entry(lane) {
             Entry::Occupied(lane) => lane.into_mut().later.push_back(line),
@@ -171,8 +174,8 @@ impl Lanes {
         }
     }
 
-    /// Removes the answered batch line from the front of an instance's queue, and proposes the next line.
-    /// If the answered line got no outcome (`is_decided` is false, e.g. after a timeout), the next line is not proposed.
+    /// Removes the finished proposal from the front of an instance's queue. Sends the next proposal to the node only if `is_decided` is true.
+    /// `is_decided` is false if the client may have to retry the finished proposal, for example after a timeout.
     fn advance(&self, lane: u64, is_decided: bool) {
         let mut open = self.open();
         let Entry::Occupied(mut lane) = open.entry(lane) else { unreachable!("each open line has a lane") };

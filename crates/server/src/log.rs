@@ -46,11 +46,13 @@ pub(crate) async fn set_level(call: Call) -> Result<Response, Failure> {
     let handle = FILTER.get();
     let before = handle.and_then(|handle| handle.with_current(Targets::to_string).ok());
     let (Some(handle), Some(before)) = (handle, before) else {
-        let (what, hint) =
-            ("this program has a log of its own", "change the level where the program sets it");
+        let (what, hint) = (
+            "the program that embeds this server sets up its own logging",
+            "change the level where the program sets it",
+        );
         return Err(Failure::new(ProblemCode::Refused, what, hint));
     };
-    // Write the audit line before the change, because the new level may hide it.
+    // Write the audit message before changing the log level, because the new log level may filter the message out.
     tracing::error!(target: "audit", level, before, "the level of the log changes");
     // The reload fails only if the `tracing` subscriber no longer exists.
     let _ = handle.reload(filter);

@@ -90,7 +90,7 @@ impl Line {
             quorate_api::strict::check_json(&text)
                 .map_err(|fault| Failure::malformed(fault.to_string(), hint))?;
             let read = serde_json::from_str(&text).map(Some);
-            read.map_err(|error| Failure::malformed(format!("{name} is no JSON object: {error}"), hint))
+            read.map_err(|error| Failure::malformed(format!("{name} is not a JSON object: {error}"), hint))
         };
         let Line { machine, id, event, to, context, data, expect, key, request } = self;
         let expect = expect.map(|Expected { revision, state }| Expect { revision, state });

@@ -87,9 +87,9 @@ impl Export {
         match now {
             _ if before == now => {}
             Some(why) => {
-                tracing::warn!(endpoint, why, "the collector does not take traces: check traces.endpoint")
+                tracing::warn!(endpoint, why, "cannot send traces to the collector: check traces.endpoint")
             }
-            None => tracing::info!(endpoint, "the collector takes traces again"),
+            None => tracing::info!(endpoint, "the collector accepts traces again"),
         }
     }
 

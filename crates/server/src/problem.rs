@@ -257,7 +257,9 @@ fn refusal_hint(refusal: &ClusterRefusal) -> &'static str {
         | ClusterRefusal::TooMany
         | ClusterRefusal::NoQuorum { .. } => "`GET /v1/cluster` lists the members",
         ClusterRefusal::NotVoter(_) => "`GET /v1/cluster` lists the voters",
-        ClusterRefusal::TransferUnderWay { .. } => "it ends within an election timeout: try again then",
+        ClusterRefusal::TransferUnderWay { .. } => {
+            "the transfer ends within an election timeout: try again then"
+        }
         ClusterRefusal::NobodyElse => {
             "bring another node back first: `GET /v1/cluster` shows which are reached"
         }

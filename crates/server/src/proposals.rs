@@ -25,7 +25,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
                 call.needs_operator(&machine, "sets a state by force")?;
                 let reason = proposal.data.as_deref().filter(|data| *data != r#"{"reason":""}"#);
                 call.needs_reason(reason)?;
-                Box::pin(app.needs_level("a state by force needs", CONTEXT_LEVEL)).await?;
+                Box::pin(app.needs_level("setting a state by force needs", CONTEXT_LEVEL)).await?;
             }
             let knows_roles = app.node.inspect(|status| status.feature_level) >= u64::from(CONTEXT_LEVEL);
             let caller = call.caller.as_ref().filter(|_| knows_roles);
@@ -52,7 +52,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
 fn read(call: &Call) -> Result<Proposal, Failure> {
     Proposal::read(call.path("machine"), call.path("id"), call.json()?).ok_or_else(|| {
         Failure::malformed(
-            "a proposal names an event or a target state, exactly one of both, and `force` stands only beside `to`, without `data`",
+            "a proposal needs exactly one of `event` and `to`; `force` is allowed only with `to` and without `data`",
             r#"send {"event": "start"} or {"to": "Running"}"#,
         )
     })

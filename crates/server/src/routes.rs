@@ -681,7 +681,8 @@ pub(crate) mod tests {
             }
         };
         tokio::join!(stop, refused);
-        // An open stream ends too. Its client must be told to retry, not that its token was revoked.
+        // A node without a leader must also close an open stream that uses a token. The error must be `NoLeader`, so that the client retries and does
+        // not treat its token as revoked.
         let caller = Caller { name: "p0".to_owned(), grants: vec![Grant::operator()], token };
         let ended = crate::access::recheck(&guarded.app, Some(&caller)).await.unwrap_err();
         assert_eq!(ended.code(), quorate_api::problem::ProblemCode::NoLeader);

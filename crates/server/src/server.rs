@@ -199,7 +199,7 @@ impl RunningServer {
     }
 }
 
-/// The time limit for the last traces when the server stops.
+/// How long a stopping server waits for the export of its remaining trace spans.
 const EXPORT_PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl Drop for RunningServer {

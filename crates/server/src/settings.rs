@@ -287,7 +287,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     },
 ];
 
-/// The setting with this name.
+/// Finds the setting named `key`, such as `listen.api`. For an unknown key, the error suggests a similar key if there is one.
 pub(crate) fn find(key: &str) -> Result<&'static Setting, String> {
     if let Some(setting) = SETTINGS.iter().find(|setting| setting.key == key) {
         return Ok(setting);

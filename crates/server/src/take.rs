@@ -35,8 +35,9 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let (waits, first) = (!wait.is_zero(), call.number::<u64>("after")?);
     let is_repeated = call.write_headers()?.request_id.is_some()
         && (first.is_none() || call.header(QUORATE_AGE_MS)? != Some("0"));
-    // `before` is a log index. If the index in a reply is at most `before`, the reply was stored for an earlier call. Calling `read_index` has a
-    // needed side effect: this node catches up, and then sees all existing instances.
+    // `before` is a log index that separates old replies from new ones. A reply with an index up to `before` is old: it was stored for an earlier `take` call.
+    //
+    // The call to `read_index` also makes this node catch up with the leader. The node needs that to see all existing instances.
     let mut before = match (is_repeated, waits) {
         (true, _) => None,
         (false, true) => Some(app.read_index().await?),
@@ -106,7 +107,8 @@ async fn is_there(app: &App, take: &Take, actor: Option<&str>) -> bool {
     matches!(found.await, Ok(Stale { value: true, .. }))
 }
 
-/// Reads the context of a taken instance if it was too large for the reply. The result is empty if the instance was deleted meanwhile.
+/// Reads the context (the data fields) of the instance that a `take` request returned. This is needed if the context was too large for the reply. The
+/// result is empty if the instance was deleted meanwhile.
 async fn large_context(app: &App, taken: &TakenReply) -> Result<Map<String, Value>, Failure> {
     let (machine, id) = (taken.machine.clone(), taken.id.clone());
     let found = app.node.read(move |registry| registry.instance(&machine, &id)).await;

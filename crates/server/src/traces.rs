@@ -68,7 +68,7 @@ impl RequestTrace {
     }
 }
 
-/// A finished request of an exported trace.
+/// The tracing span of a finished API request, ready for export to the OpenTelemetry collector.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "otlp"), expect(dead_code, reason = "only the export reads it"))]
 pub(crate) struct RequestSpan {

@@ -89,7 +89,7 @@ async fn send(
         }
         // Reserve twice the size of this response chunk, because the previous chunk may still be in the connection's write buffer.
         if !held.grow_to(2 * part.len()) {
-            tracing::debug!("a reader of the feed has no memory for its next events");
+            tracing::debug!("closing a feed stream: no memory is left for its next events");
             return;
         }
         if sender.send(Ok(std::mem::take(&mut part).into())).await.is_err() || end.is_some() {
@@ -107,7 +107,9 @@ pub(crate) fn may_read(caller: Option<&Caller>, event: &FeedEvent) -> bool {
 pub(crate) fn problem(end: &End) -> Problem {
     match end {
         End::Gone => Failure::query(&QueryError::Gone).into_problem(),
-        End::Failed => Problem::new(ProblemCode::Stopping, "this node stops", "connect to another node"),
+        End::Failed => {
+            Problem::new(ProblemCode::Stopping, "this node is stopping", "connect to another node")
+        }
     }
 }
 

@@ -13,10 +13,13 @@ class Missing extends Error {}
 
 export const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 
-/** The problems that end without help: an election, a node that stops. */
+/** The codes of temporary errors, for example during an election or a node's shutdown. A retry may succeed. */
 const PASSING = ["no_leader", "stopping", "timed_out", "overloaded", "not_ready"];
 
-/** Asks for a path, or sends a change. A change has a key, so it is applied once, however often it is sent: it is repeated for `patience` milliseconds. */
+/**
+ * Sends a GET request, or a POST request if there is a `body`. After temporary errors, a POST is retried for up to `patience` milliseconds. Its
+ * idempotency key prevents it from being applied twice.
+ */
 export async function ask(path, body, patience = 10_000) {
   if (body === undefined) return send(path, { headers: headers() });
   const key = Array.from(crypto.getRandomValues(new Uint32Array(4)), (part) => part.toString(16)).join("-");
@@ -44,26 +47,29 @@ async function send(path, request) {
   const value = JSON.parse(text, exact);
   if (answer.status === 401) throw new Refused(value.detail);
   if (!type.includes("problem")) return value;
-  // Some advice is for programs that use the interface.
+  // Hide an error's hint if it suggests a GET request. Such a hint is meant for API clients, not for users of this page.
   const hint = value.hint.includes("`GET ") ? "" : ` ${value.hint}`;
   throw new (PASSING.includes(value.code) ? Missing : Error)(`${value.detail}.${hint}`);
 }
 
-/** A whole number of 64 bits keeps all its digits, where the browser can do that. */
+/** A reviver for `JSON.parse` that prevents the rounding of large 64-bit integers. It works only in browsers that have `JSON.rawJSON`. */
 const exact = (_, value, { source } = {}) => (Number.isInteger(value) && !Number.isSafeInteger(value) && JSON.rawJSON ? JSON.rawJSON(source) : value);
 
-/** The changes that match, as they happen. Ends with the view. With `most` at most so many each second, so that a busy cluster does not work for this page. */
+/**
+ * Watches the changes that match `filter` and calls `take` for each, until `signal` aborts. If `most` is set, reads at most `most` changes per second
+ * and skips the rest. This limits the load on the cluster.
+ */
 export async function follow(filter, signal, take, most = Infinity) {
   let position;
   while (!signal.aborted) {
     try {
       const query = new URLSearchParams({ ...filter, ...(position && { from: position }) });
       const answer = await fetch(`/v1/watch?${query}`, { headers: headers(), signal });
-      // Changes after this position were deleted to make room: go on with the newest.
+      // Status 410: the cluster no longer stores the changes after `position`. Skip them and watch only new changes.
       if (answer.status === 410) position = undefined;
       if (answer.ok) position = await read(answer.body, position, take, most);
     } catch {
-      // The node is gone for a moment.
+      // The request failed, for example because the node is unreachable. The loop retries after a pause.
     }
     if (most < Infinity) position = undefined;
     await pause(most < Infinity ? 1000 : 500);
@@ -81,7 +87,7 @@ async function read(body, position, take, most) {
       const events = (text + decoder.decode(value, { stream: true })).split("\n\n");
       text = events.pop();
       for (const lines of events) {
-        // An id may contain other line separators than this one.
+        // Split the text only at "\n": an instance id may contain other Unicode line separators.
         const field = (name) => lines.split("\n").find((line) => line.startsWith(name))?.slice(name.length);
         position = field("id: ") ?? position;
         const event = JSON.parse(field("data: ") ?? "null", exact);
@@ -94,14 +100,14 @@ async function read(body, position, take, most) {
   }
 }
 
-/** `quorate dev` opens the page with this query: it can kill and start its nodes, and everyone may do everything. */
+/** True if the URL has the query `?dev`, which `quorate dev` adds. In this mode the user has all permissions and can kill and start nodes. */
 export const dev = location.search === "?dev";
 
 let roles = dev ? ["operator"] : [];
 /** Without certificates everyone has every role. */
 let isOpen = dev;
 
-/** Asks for the rights of the user, and returns the name. */
+/** Fetches the current user's roles from the server and stores them. Returns the user's name, or "" if there is none. */
 export async function signedIn() {
   if (dev) return "";
   const access = await ask("/v1/access");
@@ -110,7 +116,10 @@ export async function signedIn() {
   return access.name ?? "";
 }
 
-/** Whether the user has this role for a machine. A machine may have roles of its own beside the four that include each other. */
+/**
+ * Whether the user has `role` for `machine`. The built-in roles are reader, proposer, definer and operator; each includes the roles before it. Any
+ * other role must match by name.
+ */
 export function may(role, machine = "") {
   const order = ["reader", "proposer", "definer", "operator"];
   return isOpen || roles.some((grant) => {

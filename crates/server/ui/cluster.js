@@ -4,7 +4,7 @@ import { ask, dev, follow, pause } from "./api.js";
 import { chart, instanceLink, machineLink, main, make, milliseconds, number, put, section, table, tell, time } from "./parts.js";
 import { way } from "./machines.js";
 
-/** What the page has seen since it is open. */
+/** Recent data for the cluster view, collected since the page was loaded: commit rates, commit latencies, leaders and change events. */
 const seen = { rates: [], times: [], leaders: [], events: [] };
 
 export async function cluster(signal, repeat) {
@@ -70,7 +70,7 @@ function nodeTable(status, processes) {
   rows.sort(([one], [other]) => one - other);
   const columns = ["Node", "Role", "#Term", "#Committed", "#Applied", "#Lag", "#Disk p99", "Address", "Version"];
   if (!dev) return table(columns, rows.map(([, row]) => row), "");
-  // The buttons stand beside the role, where a narrow window shows them too.
+  // Put the buttons that control a node's process next to the column "Role", so that they are visible even in a narrow window.
   const withButtons = rows.map(([id, [name, role, ...rest]]) => [name, role, buttons(id, processes), ...rest]);
   return table([...columns.slice(0, 2), "Process", ...columns.slice(2)], withButtons, "");
 }
@@ -94,7 +94,7 @@ const noLeader = (status) => make("p", { class: "bad" }, status.members.length *
   ? "There is no leader: the nodes elect one, and changes wait."
   : "There is no majority: changes wait until more nodes run.");
 
-/** Adds a line when the leader changes, with the time that the cluster had none. */
+/** Adds a row to the table "Leaders" when the leader changes. The row shows how long the cluster was without a leader. */
 function noteLeader(status) {
   const leader = status.members.find((node) => node.role === "leader" && node.id === status.leader);
   if (!leader) {
@@ -111,7 +111,7 @@ function noteLeader(status) {
   seen.withoutSince = undefined;
 }
 
-/** Changes one instance without a pause, and counts. Its revision is the number of changes that the cluster has. */
+/** The state of a test that checks for lost or duplicated writes. The test changes one instance in a loop and counts the acknowledged changes. */
 const writer = { on: false, runs: false, acknowledged: 0, applied: 0, longest: 0 };
 
 function toggleWriter(place) {
@@ -140,7 +140,10 @@ async function write(place) {
   showWriter(place);
 }
 
-/** Compares the revision with the acknowledged changes. Between two changes they are equal. */
+/**
+ * Checks that the number of applied changes (the test instance's revision minus 1) equals the number of acknowledged changes. Call it only while no
+ * change is in flight.
+ */
 async function check(path, place) {
   const instance = await ask(path).catch(() => undefined);
   if (instance) Object.assign(writer, { applied: instance.revision - 1, checked: writer.acknowledged });

@@ -20,7 +20,7 @@ async function feed(signal, repeat) {
   state.addEventListener("input", show);
   show();
   let waits = false;
-  // Without an answer this says that the node is missing.
+  // Poll `/livez`, so that the page shows an error message when the node stops answering.
   repeat(signal, 2000, () => ask("/livez"));
   await follow({}, signal, (event) => {
     events.unshift(event);
@@ -41,7 +41,7 @@ async function hooks(signal, repeat) {
   });
 }
 
-/** Calls `look` now and then again, as long as the view is shown. */
+/** Calls `look` repeatedly, with a pause of `ms` milliseconds, until `signal` aborts. Skips the calls while the browser tab is hidden. */
 async function repeat(signal, ms, look) {
   while (!signal.aborted) {
     if (!document.hidden) {
@@ -58,7 +58,7 @@ async function repeat(signal, ms, look) {
   }
 }
 
-/** A part of an address. A user may have typed it with a mistake. */
+/** Decodes the percent-encoding in one segment of the page's URL. Returns the text unchanged if the encoding is invalid, for example after a typing mistake. */
 function decoded(text) {
   try {
     return decodeURIComponent(text);
@@ -81,7 +81,7 @@ function navigate() {
     else link.removeAttribute("aria-current");
   }
   const view = views[name];
-  // The first two parameters are not from the address.
+  // The URL must supply all parameters of the view function except the first two (`signal` and `repeat`).
   if (!view || rest.length < view.length - 2 || rest.includes("")) {
     return main.replaceChildren(section("This page does not exist", make("p", {}, "The address has a mistake: ", make("a", { href: "#/" }, "to the cluster"), ".")));
   }
@@ -122,7 +122,7 @@ document.querySelector("#who").addEventListener("click", ({ target }) => {
   location.reload();
 });
 document.querySelector(".skip").addEventListener("click", (event) => {
-  // The address names the view, so it must not change.
+  // Do not follow the link to `#main`: the URL fragment selects the displayed view, so the fragment must not change.
   event.preventDefault();
   main.focus();
 });

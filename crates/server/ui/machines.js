@@ -1,9 +1,9 @@
-// The views of machines and their instances.
+// The pages of the web console that show state machines and their instances.
 
 import { ask, follow, may } from "./api.js";
 import { breakable, facts, inputs, instanceLink, machineLink, main, make, milliseconds, moment, number, put, quoted, section, since, table, tell, values } from "./parts.js";
 
-/** A change in words. */
+/** Formats a change of an instance or a machine as a short description for the user. */
 export function way({ outcome, event, from, to, code, state }) {
   if (outcome === "rejected") return make("span", { class: "bad" }, `${event ?? to} rejected in ${state}: ${code}`);
   if (outcome === "committed") return `${from} ─${event}→ ${to}`;
@@ -139,7 +139,7 @@ export async function instance(signal, repeat, name, id) {
   await repeat(signal, 5000, look);
 }
 
-/** The answer to a proposal, and the way of its entry through the cluster. */
+/** Renders the answer to a proposal, and a timeline of the steps that the proposal went through on the nodes. */
 function outcome(answer) {
   const isRejected = answer.outcome === "rejected";
   const said = isRejected ? `${answer.code}: ${answer.detail}` : `${answer.outcome}: ${answer.from ?? answer.state} → ${answer.to ?? answer.state}`;

@@ -14,14 +14,17 @@ export function make(name, attributes = {}, ...children) {
   return element;
 }
 
-/** Shows new content in a place. Elements that stay the same stay in place, so nothing jumps, and the focus and the texts of a form are kept. */
+/**
+ * Sets the content of the element `place` to `children`. Existing elements are reused where possible, so the page does not jump, and keyboard focus
+ * and typed text are kept.
+ */
 export function put(place, ...children) {
   patch(place, make(place.nodeName, {}, children), true);
 }
 
 function patch(now, next, keepsAttributes) {
   const isSame = now.nodeName === next.nodeName && now.nodeType === Node.ELEMENT_NODE;
-  // The form of another event must not keep the values of this one.
+  // Each event of a machine has its own HTML form. Do not reuse a form for a different event, because the form would keep the typed values.
   if (!isSame || (!keepsAttributes && now.dataset.event !== next.dataset.event)) {
     if (!now.isEqualNode(next)) now.replaceWith(next);
     return;
@@ -61,7 +64,10 @@ export const instanceLink = (machine, id) => make("a", { href: `#/instance/${quo
 export const breakable = (text) => text.match(/.{1,16}/gsu).flatMap((part) => [make("wbr"), part]).slice(1);
 export const section = (title, ...children) => make("section", {}, make("h2", {}, title), children);
 
-/** Columns whose name begins with `#` have numbers. Without rows it shows a hint. */
+/**
+ * Builds an HTML table. A `#` at the start of a column name marks the column as numeric. If there are no rows, the function returns a paragraph with
+ * the text `empty` instead.
+ */
 export function table(columns, rows, empty) {
   if (!rows.length) return make("p", { class: "hint" }, empty);
   const kind = (place) => (columns[place].startsWith("#") ? "number" : undefined);
@@ -71,13 +77,13 @@ export function table(columns, rows, empty) {
   return make("div", { class: "scroll", tabindex: 0 }, make("table", {}, make("thead", {}, make("tr", {}, head)), make("tbody", {}, body)));
 }
 
-/** Names and values. */
+/** Builds a two-column HTML table from `[name, value]` pairs. */
 export function facts(rows) {
   const row = ([name, value]) => make("tr", {}, make("th", { scope: "row" }, name), make("td", {}, value));
   return make("table", {}, make("tbody", {}, rows.map(row)));
 }
 
-/** The values of the last minute as a line. Screen readers get the label. */
+/** Draws a line chart of `values` (up to 60 samples, about one per second), with `label` as its caption. Screen readers read only the caption. */
 export function chart(values, label) {
   const picture = make("div", { class: "chart" });
   const top = Math.max(...values, 0) || 1;
@@ -108,7 +114,7 @@ function whole(text) {
   return JSON.rawJSON(text);
 }
 
-/** The values of these inputs as JSON. Empty ones are left out. */
+/** Reads the input elements of `form` that are named in `fields`, and returns their values as an object. Empty inputs are left out. */
 export function values(form, fields) {
   const read = { int: whole, bool: (text) => text === "true", string: String };
   const entries = Object.entries(fields ?? {}).map(([name, field]) => {

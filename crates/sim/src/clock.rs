@@ -91,7 +91,8 @@ impl Timer {
         false
     }
 
-    /// Replaces the timer's clock after a change of the node's clock, and updates the alarm.
+    /// Call this when the node's simulated clock pauses or changes its rate. It stores a copy of the new clock. If the node's deadline now comes
+    /// earlier, it schedules an earlier wake-up event.
     pub(crate) fn on_clock(&mut self, scene: &mut Scene, clock: Clock) {
         self.clock = clock;
         self.set_alarm(scene);
@@ -128,7 +129,7 @@ mod tests {
         Scene::new(1, Profile::draw(1), network, Trace::new(TraceMode::Off))
     }
 
-    /// Advances the simulated time from alarm to alarm until `timer` expires. Returns the number of elapsed ticks and the current time.
+    /// Runs the simulation's scheduled events until `timer` reaches its deadline. Returns the number of elapsed ticks and the simulated time in microseconds.
     fn next_due(scene: &mut Scene, timer: &mut Timer) -> (u64, u64) {
         loop {
             assert!(scene.take_before(u64::MAX).is_some(), "there is always an alarm");

@@ -55,7 +55,7 @@ pub fn run(patterns: impl IntoIterator<Item = u16>) -> Result<[Row; 13], Violati
     Ok(rows)
 }
 
-/// The starting point of each pattern: three disks with the same log, and the ids of the entries to damage.
+/// The undamaged state from which each disk damage test starts: three disks with the same log, and the ids of the entries that a test may damage.
 struct Origin {
     disks: Vec<SimDisk>,
     entries: Vec<EntryId>,

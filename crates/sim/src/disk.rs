@@ -130,7 +130,7 @@ impl SimDisk {
         self.0.borrow_mut().operations_left = Some(operations);
     }
 
-    /// How many changes and syncs there have been.
+    /// The number of modifications and syncs performed on this disk so far.
     pub fn operations(&self) -> u64 {
         self.0.borrow().operations
     }

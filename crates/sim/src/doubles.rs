@@ -38,7 +38,8 @@ impl Doubles {
             .is_none_or(|links| links.moved.contains(&peer) == (life.number >= links.newer_from))
     }
 
-    /// Whether the process `life` can reach `peer`. Cuts of the network are not considered. True for every node with a single process.
+    /// Whether the node process `life` can reach `peer`. The result is false only if a node runs twice by mistake, and its newer process cannot reach
+    /// `peer` yet. Network partitions are not checked here.
     pub(crate) fn reaches(&self, life: Life, peer: NodeId, now_us: u64) -> bool {
         self.0.get(&life.node).is_none_or(|links| {
             life.number < links.newer_from || now_us >= links.reached_us || !links.unreached.contains(&peer)

@@ -18,7 +18,7 @@ pub enum Ended {
 }
 
 impl Ended {
-    /// 0: all rules held, 10: a panic, 11: a safety rule was broken, 12: no progress.
+    /// Returns the process exit code for this result: 0 if all rules held, 10 for a panic, 11 for a broken safety rule, 12 if the cluster made no progress.
     pub fn exit_code(&self) -> u8 {
         match self {
             Ended::Held(_) => 0,

@@ -10,7 +10,7 @@ use crate::request::{ClientId, Request, Response};
 /// A scheduled event of the simulation. An event for a running node identifies its process (`Life`), and is ignored if that process has crashed.
 #[derive(Debug)]
 pub enum Event {
-    /// The alarm of a node's clock rings.
+    /// A node's timer fires. If the node's deadline is reached, the node receives the elapsed ticks.
     Tick(Life),
     /// A component of a running node, such as the replica, the log worker or the applier, executes its next step.
     Work(Life, Work),
@@ -49,7 +49,7 @@ pub enum Event {
     Fault,
     /// A node is started again.
     Restart(NodeId),
-    /// A node that has started connects to a peer. The peer accepts it, or tells it that it runs on an older copy of its disk.
+    /// A started node connects to a peer. The peer either accepts the connection, or replies that the connecting node runs on an older copy of its own disk.
     Handshake {
         /// The node that connects, with the number of its start.
         from: Life,
@@ -109,7 +109,7 @@ pub enum Work {
     },
     /// The applier executes its next task: it applies a batch, serves a read, or takes or restores a snapshot.
     Apply,
-    /// A snapshot that was taken is written.
+    /// The node writes its new snapshot to a file. The file is not durable yet.
     SnapshotWrite,
     /// A snapshot that was written becomes durable.
     SnapshotFinish,

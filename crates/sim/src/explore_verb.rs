@@ -37,7 +37,7 @@ quorate-sim explore       every state of a cluster that starts empty, breadth fi
 
 exit codes: 0 all rules held in every state, 1 a limit was reached before that, 2 bad arguments, 11 a rule was broken";
 
-/// Explores as `options` say and prints the result.
+/// Runs the model checker with the command-line arguments `options`, and prints the result.
 pub(crate) fn explore(options: &[&str]) -> ExitCode {
     let levels = options.contains(&"--levels");
     let options: Vec<&str> = options.iter().copied().filter(|option| *option != "--levels").collect();

@@ -408,7 +408,8 @@ impl Faults {
     fn make_answers_late(&mut self, scene: &mut Scene, anyone: NodeId, leader: NodeId) {
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
         let comes_back = self.rng.chance(500);
-        // If the leader must keep its role, the delay stays below one election timeout. After that long without responses, it would step down.
+        // `extra_us` delays all messages to the leader. A leader steps down after one election timeout without responses. So if the leader must keep
+        // its role (`!comes_back`), `extra_us` must be shorter than that timeout.
         let extra_us = if comes_back {
             self.rng.between(timeout_us / 2, 3 * timeout_us)
         } else {

@@ -19,7 +19,7 @@ pub(crate) fn judge_large(shape: Shape, from: u64, watch: impl Fn() -> u64) -> E
         wrong += u64::from(matches!(honest, Verdict::Broken { .. }));
         undecided += u64::from(matches!(honest, Verdict::Undecided { .. }));
         random::forge(&mut rng, &mut history);
-        // A forged history may still be linearizable, so any verdict is accepted and only the time counts.
+        // The forged history may still be linearizable, so ignore the checker's verdict. Only measure how long the check takes.
         slowest = slowest.max(timed(&history, &watch).1);
     }
     println!("{} histories, the slowest took {slowest} ms", 2 * SEEDS);

@@ -46,7 +46,7 @@ pub(crate) enum Outcome {
 /// The bytes of a file. Zeros at its end take no memory, because segments are preallocated and filled slowly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
-    /// Invariant: at most `len` bytes. The rest of the file, up to `len`, is zeros.
+    /// The first bytes of the file. The rest of the file is zeros. Invariant: `bytes.len() <= len`.
     bytes: Vec<u8>,
     len: usize,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Contents {
 struct Replaced {
     /// The file offset of the overwritten bytes.
     offset: usize,
-    /// The bytes that the change overwrote. Zeros at the end of the file are left out if they were not stored in memory.
+    /// The bytes that the change overwrote. They come from `Contents::bytes`, which may omit the zeros at the end of the file.
     bytes: Vec<u8>,
     /// How many bytes of the file were stored in memory before the change.
     kept: usize,
@@ -76,7 +76,7 @@ impl Inode {
         &self.current
     }
 
-    /// The durable content.
+    /// Returns the file's durable content, without the unsynced changes.
     pub(crate) fn on_disk(&self) -> Cow<'_, Contents> {
         match &self.durable {
             Some(durable) => Cow::Borrowed(durable),

@@ -8,9 +8,9 @@ use crate::profile::{Faults, Limits, Profile};
 pub struct Knob {
     /// The name of the setting in the option `--knobs`.
     pub name: &'static str,
-    /// Copies this setting from the second profile into the first.
+    /// A `Profile` holds all settings of a simulator run. `take(to, from)` copies only the setting called `name` from one profile to the other.
     take: fn(&mut Profile, &Profile),
-    /// Whether this setting has the same value in both profiles.
+    /// Compares two profiles (the settings of two runs). Returns true if this setting has the same value in both.
     same: fn(&Profile, &Profile) -> bool,
 }
 

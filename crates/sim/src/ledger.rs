@@ -38,7 +38,7 @@ pub struct Append {
     pub client: u32,
     /// A value that this client appends once only.
     pub value: u64,
-    /// An optional command for a declared machine, applied together with the append.
+    /// An optional command for a declared machine. It is applied in the same step that adds `value` to the client's list.
     pub command: Option<Command>,
 }
 
@@ -95,7 +95,8 @@ impl Ledger {
         self.fingerprint
     }
 
-    /// The number of recorded job commands and timeouts.
+    /// The number of records about the test machine `jobs`. There is one record for each command to that machine, and one for each log entry that
+    /// fired timeouts.
     pub fn observed_len(&self) -> usize {
         self.observed.len()
     }
@@ -353,5 +354,6 @@ const TIMER_EVERY: u64 = 8;
 /// How many list values are written to or read from a snapshot at a time.
 const VALUES_AT_ONCE: usize = 64;
 
-/// The number of the list to which all clients append. The list of each client has the number of the client, from 1.
+/// The id of the shared list, to which all clients append values. Each client also has its own list, whose id is the client's number. Client numbers
+/// start at 1.
 pub const SHARED: u32 = 0;

@@ -64,7 +64,7 @@ pub(crate) struct Options {
     strict_hits: bool,
     /// The folder of the corpus. `None`: the corpus is neither read nor written.
     corpus: Option<PathBuf>,
-    /// Whether `--corpus` named the folder.
+    /// Whether the user gave the option `--corpus`.
     corpus_named: bool,
     shape: Shape,
 }
@@ -106,7 +106,7 @@ fn main() -> ExitCode {
             }
             histories::judge_large(shape, options.from, stopwatch())
         }
-        verb => refuse(&format!("{verb} is no verb")),
+        verb => refuse(&format!("{verb} is not a command")),
     }
 }
 
@@ -158,7 +158,7 @@ fn parse(words: &[&str]) -> Result<Options, String> {
                 continue;
             }
             _ if options.recipe.take(&mut rest)? => continue,
-            _ => return Err(format!("{option} is no option")),
+            _ => return Err(format!("{option} is not an option")),
         }
         rest = after;
     }

@@ -55,7 +55,8 @@ pub struct Member {
     paused_until_us: u64,
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
-    /// Whether the current disk may have faked a sync or returned wrong bytes. Separate from `store`, which cannot record this for a wiped node.
+    /// Whether the current disk may have faked a sync or returned wrong bytes. The field `store` is not enough for this: after a wipe it stays
+    /// `Wiped`, and does not change to `Lied`.
     disk_lied: bool,
     /// Whether the node is shut down permanently.
     retired: bool,

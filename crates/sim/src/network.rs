@@ -63,7 +63,7 @@ pub struct NetworkCounters {
     pub reset: u64,
     /// Messages dropped because their kind was blocked.
     pub filtered: u64,
-    /// Messages that were too large to pass.
+    /// Messages dropped because they exceeded a size limit of the simulated network.
     pub too_large: u64,
 }
 

@@ -21,7 +21,8 @@ mod disk_stories;
 enum Shows {
     /// Random simulator runs detect the bug. A golden script may detect it too.
     InRuns,
-    /// The bug needs a specific scenario: a golden script or a scenario with a damaged disk.
+    /// Random simulator runs are not expected to detect the planted bug. A hand-written scenario must detect it: a protocol script or a test with a
+    /// damaged disk.
     InScripts,
 }
 
@@ -139,7 +140,7 @@ struct Catch {
     millis: u64,
 }
 
-/// The bug of this name.
+/// Returns the planted bug that is called `name`, or `None` for an unknown name.
 pub(crate) fn named(name: &str) -> Option<Bug> {
     BUGS.iter().map(|(bug, _)| *bug).find(|bug| format!("{bug:?}") == name)
 }
@@ -240,7 +241,7 @@ fn differs(name: &str, script: &str) -> bool {
     catch_unwind(AssertUnwindSafe(|| golden::run(script))).map_or(true, |output| output != script)
 }
 
-/// The golden scripts of the core, by name.
+/// Reads the scripted test scenarios in `crates/core/golden`. Returns the name and the text of each script, sorted by name.
 fn scripts() -> Vec<(String, String)> {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../core/golden");
     let mut scripts: Vec<(String, String)> = fs::read_dir(&folder)

@@ -529,7 +529,7 @@ const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 fn draw_weight(class: Class, rng: &mut Rng, ambush: u64) -> u64 {
     match class {
         Class::Ambush => ambush,
-        // The weights of `Hostile`, `Absence` and `ForeignLog` are drawn later, from separate random generators.
+        // The weight (relative frequency) of these three fault classes is chosen later, with separate random generators.
         Class::Hostile | Class::Absence | Class::ForeignLog => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }
@@ -563,7 +563,7 @@ fn draw_tables(rng: &mut Rng) -> SessionLimits {
 
 /// The upper bound on the number of stored request keys in runs with a small key table. Keys may then be evicted while a retry is in flight.
 const KEYS_FEW_MAX: usize = 100;
-/// The upper bound for a small table of sessions. A run has up to eight clients.
+/// Some runs allow only a few client sessions. They choose `sessions_len_max` at random below this value.
 const SESSIONS_FEW_MAX: usize = 12;
 /// Some runs allow only a few bytes of stored replies. They choose `sessions_bytes_max` at random below this value.
 const REPLIES_BYTES_FEW_MAX: usize = 2_000;

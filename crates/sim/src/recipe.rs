@@ -102,7 +102,7 @@ impl Recipe {
         let mut rest = words.as_slice();
         while !rest.is_empty() {
             if !recipe.take(&mut rest)? {
-                return Err(format!("{} is no option of a run", rest[0]));
+                return Err(format!("{} is not an option of a run", rest[0]));
             }
         }
         if words.contains(&"--seed") { Ok(recipe) } else { Err("no seed is named".into()) }

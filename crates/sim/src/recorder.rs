@@ -1,5 +1,7 @@
-//! Records the calls and answers of all clients as a history for the linearizability check, which trusts no log index. An append with
-//! a command for a declared machine counts as two operations: one on a list, one on an instance.
+//! Records the calls and answers of all clients as a history for the linearizability check. That check does not use log indices.
+//!
+//! A simulated client appends values to a list in the state machine. The same request may also carry a command for an instance of a declared machine.
+//! Such a request is recorded as two operations: one on the list and one on the instance.
 
 use std::collections::BTreeMap;
 

@@ -97,7 +97,7 @@ pub(crate) struct SnapshotWork {
     pub(crate) written: Option<SnapshotWriter<SimDisk>>,
     /// The received snapshot pieces that wait to be stored, in order. `None` is a request to discard the pieces stored so far.
     pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
-    /// Whether the event that stores the next piece is scheduled.
+    /// Whether an event is already scheduled to store the next received snapshot piece.
     pub(crate) storing: bool,
     /// The snapshot that the node is receiving from a peer, piece by piece.
     pub(crate) incoming: Option<Incoming<SimDisk>>,

@@ -1,5 +1,5 @@
-//! Scouts: reads and writes that a fault sends directly, to probe both sides of a partition that lasts only milliseconds. Normal
-//! clients cannot do that: each has one operation open at a time, and may still wait for an earlier answer.
+//! Scouts are test reads and writes that the simulator sends directly to nodes during a fault. They probe both sides of a partition that lasts only
+//! milliseconds. Normal clients cannot do that: each client runs one operation at a time, and may still be waiting for an earlier answer.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(crate) struct Scouts {
 }
 
 impl Scouts {
-    /// Forgets the test reads and writes that earlier faults have sent. Called when a new fault begins.
+    /// Forgets the test reads and writes that were sent during earlier faults. Called when a new fault begins.
     pub(crate) fn begin(&mut self) {
         self.floors.clear();
         self.before = self.asked;

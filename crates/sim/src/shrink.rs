@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::recipe::Recipe;
 
-/// The size of a failing run, measured up to the broken rule.
+/// Describes how large a failing run is: its nodes, clients, operations, faults and duration. The counts end at the moment of the failure.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     /// The number of initial nodes.

@@ -27,7 +27,7 @@ pub(crate) fn in_order<T: Send, B>(
                 // a number and did not run it, no later result would be consumed.
                 while !is_over() {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    // The channel is closed when an earlier run has failed.
+                    // `send` fails if `take` has returned `Break`, because the receiver of the results is then dropped.
                     if number >= count || sender.send((number, run(number))).is_err() {
                         return;
                     }

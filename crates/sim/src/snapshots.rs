@@ -281,7 +281,7 @@ impl Running {
 const STARTED: &str = "started from a snapshot";
 const INSTALLED: &str = "installed a snapshot";
 
-/// The whole state is compared at each snapshot whose last index is a multiple of this number.
+/// When a snapshot's last index is a multiple of this number, the simulator compares the node's whole state with other nodes' states at that index.
 const COMPARED_EVERY: u64 = 16;
 
 /// A snapshot reader that records whether a read from the disk failed.

@@ -40,7 +40,8 @@ pub(crate) fn open_folder(
     Ok(Opened { log, stored, entries, identity })
 }
 
-/// The start id that a process would use on this disk, with 0 as its random value if it needs a new id. Does not change the disk.
+/// Returns the `StartId` that a process would use if it started on this disk. If a new id is needed, it is generated from 0 instead of a random
+/// number. Does not change the disk.
 pub(crate) fn next_start(disk: &SimDisk, node: NodeId) -> Option<StartId> {
     let dir = DataDir::open(disk.fork(Rng::new(0))).ok()?;
     let (identity, _) = Identity::open_or_create(&dir, Wanted { cluster: CLUSTER, node }, 0).ok()?;

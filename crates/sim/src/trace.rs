@@ -11,7 +11,7 @@ pub enum TraceMode {
     Off,
     /// Each trace line is added to the hash of the trace (the fingerprint), and is then discarded.
     Fingerprint,
-    /// Each line goes into the fingerprint and is kept.
+    /// Each trace line is added to the hash of the trace (the fingerprint), and is also stored in memory.
     Keep,
 }
 

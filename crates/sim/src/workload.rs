@@ -29,10 +29,11 @@ pub struct Client {
     doing: Doing,
     /// Whether the client uses a session, or a key for each command.
     uses_session: bool,
-    /// Whether each append to the client's own list also carries a command for its instance of the machine `lifecycle`.
+    /// Each client appends values to its own list in the test state machine. If this flag is true, each such write also carries a command for the
+    /// declared machine `lifecycle`.
     moves_machine: bool,
     operation: u64,
-    /// How often the open operation was sent.
+    /// How many times the client has sent its current operation.
     attempts: u32,
     /// When the open operation was first sent, in microseconds.
     began_us: u64,
@@ -247,7 +248,8 @@ impl Client {
         CommandEnvelope { request_id: Some(request_id), body, ..CommandEnvelope::default() }
     }
 
-    /// Builds the next append to the client's own list. The append may also carry a command for the declared machine `lifecycle` or `jobs`.
+    /// Builds the client's next write. The write appends a value to the client's own list in the test state machine. It may also carry a command for
+    /// the declared machine `lifecycle` or `jobs`.
     fn next_own(&mut self, scene: &Scene) -> Append {
         self.value_last += 1;
         let command = if self.moves_machine {

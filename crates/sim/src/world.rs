@@ -508,7 +508,7 @@ impl Report {
         }
     }
 
-    /// Whole simulated seconds.
+    /// The total simulated time of all runs in this report, in seconds, rounded down.
     pub fn simulated_seconds(&self) -> u64 {
         self.simulated_us / SECOND_US
     }

@@ -243,7 +243,7 @@ impl Authority {
         Ok(Authority { roots, provider, clients })
     }
 
-    /// Whether this authority has signed the certificate of a server, and whether it is valid at `now`.
+    /// Checks that a server's certificate is signed by this certificate authority and is valid at the time `now`.
     pub(crate) fn check_server(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let algorithms = self.provider.signature_verification_algorithms.all;

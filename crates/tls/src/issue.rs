@@ -34,7 +34,7 @@ impl Authority {
     pub fn create(folder: &Path, domain: &str) -> Result<Authority, TlsError> {
         if !is_plain(domain) {
             return Err(TlsError(format!(
-                "{domain:?} is no domain: use up to 64 letters, digits, `.`, `-` and `_`"
+                "{domain:?} is not a valid domain: use up to 64 letters, digits, `.`, `-` and `_`"
             )));
         }
         if folder.join(CA_KEY_FILE).exists() {
@@ -92,7 +92,7 @@ impl Authority {
         let name = Name { domain: self.domain.clone(), holder: holder.clone() };
         if Name::parse(&name.to_string()).is_none() {
             return Err(TlsError(format!(
-                "{holder} is no valid name: use up to 64 letters, digits, `.`, `-` and `_`"
+                "{holder} is not a valid name: use up to 64 letters, digits, `.`, `-` and `_`"
             )));
         }
         let mut params = CertificateParams::default();
@@ -148,7 +148,7 @@ fn uri(name: &str) -> Result<SanType, TlsError> {
 
 fn text(name: &str) -> Result<Ia5String, TlsError> {
     Ia5String::try_from(name)
-        .map_err(|_| TlsError(format!("{name:?} is no host name; write non-ASCII names as xn--…")))
+        .map_err(|_| TlsError(format!("{name:?} is not a valid host name; write non-ASCII names as xn--…")))
 }
 
 /// Makes a folder that only its owner can read.

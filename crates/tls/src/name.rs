@@ -16,7 +16,7 @@ pub struct Name {
 pub enum Holder {
     /// A node with this id.
     Node(u64),
-    /// A client with this name.
+    /// The certificate was issued to a client. The value is the client's name, such as `alice`.
     Client(String),
 }
 

@@ -38,7 +38,7 @@ pub struct Shown {
 pub enum Opener {
     /// This node opened the connection. It got the peer's address from the settings, from the log or from another peer.
     ThisNode,
-    /// The peer opened the connection. Its claimed node id is less certain than if this node had dialled the known address of that id.
+    /// The peer opened the connection. This node did not dial a known address, so it has less evidence that the peer's claimed node id is true.
     Peer,
 }
 
@@ -56,7 +56,7 @@ pub enum PeerFault {
     },
     /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data folder, or a second process has started on a
     /// copy of that folder.
-    #[error("start {} of it is known", known.number)]
+    #[error("a newer start of the node is known: number {}", known.number)]
     OlderStart {
         /// The id of the peer's most recent start that this node has seen.
         known: StartId,

@@ -30,7 +30,7 @@ pub enum FrameError {
         /// The check value of the header's bytes.
         computed: u16,
     },
-    /// Flags that the agreed version does not define.
+    /// The frame's header sets a flag that the negotiated protocol version does not define.
     #[error("the frame carries unknown flags {flags:#04x}")]
     UnknownFlags {
         /// The flags byte in the header of the frame.
@@ -186,7 +186,7 @@ pub enum LinkError {
     RefusedHere {
         /// The refusal that the caller received.
         refusal: Refusal,
-        /// Details for the log of this node only.
+        /// More details on the reason for the refusal. This node logs them, and does not send them to the refused node.
         detail: String,
     },
     /// The handshake message of the other side is not valid.
@@ -205,7 +205,7 @@ pub enum LinkError {
     #[error("replaced by a newer connection of the same peer, or closed by this node")]
     Replaced,
     /// The handshake was aborted, because more than `handshakes_max` were running and it was the oldest.
-    #[error("closed for newer callers: the handshake was not complete")]
+    #[error("too many handshakes in progress: the oldest one was closed")]
     CrowdedOut,
     /// The node is stopping.
     #[error("this node is stopping")]

@@ -346,7 +346,7 @@ fn open(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
         return Err(HandshakeError::Incomplete);
     }
     if body.len() > length {
-        return Err(HandshakeError::Malformed { what: "bytes follow before the handshake is answered" });
+        return Err(HandshakeError::Malformed { what: "unexpected bytes before the handshake was answered" });
     }
     let found = u32::from_le_bytes([head[12], head[13], head[14], head[15]]);
     if found != crc32c::crc32c_append(crc32c::crc32c(&head[..12]), body) {
@@ -381,7 +381,7 @@ impl<'a> HandshakeFields<'a> {
 
     fn node(&mut self) -> Result<NodeId, HandshakeError> {
         NodeId::checked(u64::from_le_bytes(self.array()?))
-            .ok_or(HandshakeError::Malformed { what: "a node id is out of its bounds" })
+            .ok_or(HandshakeError::Malformed { what: "a node id is out of range" })
     }
 
     fn start(&mut self) -> Result<StartId, HandshakeError> {

@@ -1,18 +1,17 @@
 //! Quorate's connections between nodes: checksummed frames over long-lived TCP connections.
 //!
-//! **The guarantees are weak on purpose.** A frame may be lost or arrive late, and after a reconnect frames may
-//! arrive in another order. A frame that arrives has exactly the bytes that were sent, and comes from the node that
-//! the handshake named. Raft needs no more; a stronger guarantee would be relied upon and tested less.
+//! **The guarantees are weak on purpose.** A frame may be lost or arrive late. After a reconnect, frames may arrive out of order. A frame that
+//! arrives has exactly the bytes that were sent, and comes from the node that was identified in the handshake. Raft needs no more. With stronger
+//! guarantees, callers would start to depend on them, and tests would cover fewer failures.
 //!
-//! **It knows nothing of** roles, terms, entries, members, or the meaning of a frame's kind. The caller gives the
-//! addresses to connect to and decides which nodes to accept.
+//! **This crate knows nothing of** roles, terms, entries, members, or the meaning of a frame's kind. The caller supplies the addresses of the peers
+//! and decides which nodes to accept.
 //!
-//! Each node opens two connections to each peer: one for messages, and one for large transfers that may wait
-//! ([`Lane`]). It sends only on these, and receives only on the connections that its peers opened. So two connections
-//! that are opened at the same time never conflict, and the state of a link has one meaning.
+//! Each node opens two connections to each peer ([`Lane`]): one for messages, and one for large transfers that are not urgent. A node sends frames
+//! only on the connections that it opened, and receives frames only on the connections that its peers opened. So there is no conflict when two nodes
+//! connect to each other at the same time.
 //!
-//! Reading order: `frame` (the byte format), `handshake`, `peer` (outgoing connections), `listener` (incoming
-//! connections).
+//! Reading order: `frame` (the byte format), `handshake`, `peer` (outgoing connections), `listener` (incoming connections).
 
 mod backoff;
 mod config;

@@ -579,8 +579,8 @@ mod tests {
     use super::{Connections, MESSAGE_BYTES, inbox_bytes};
     use crate::frame::Frame;
 
-    /// Regression test: only the bytes of the frames were counted. A budget of 32 MiB held 1.6 million messages, which
-    /// took 160 MiB (Q09).
+    /// Regression test: the inbox's memory budget counted only the bytes of each frame, not the memory of the decoded message. So a budget of 32 MiB
+    /// admitted 1.6 million small messages, which used 160 MiB. Known bug Q09.
     #[test]
     fn small_messages_take_their_memory_from_the_budget() {
         let frames = vec![Frame { kind: 1, body: Bytes::new() }; 1_000];

@@ -207,7 +207,7 @@ struct LinkState {
     unknown_to_peer: AtomicBool,
 }
 
-/// The link's task.
+/// The background task of one outgoing connection. It connects to the peer, sends the queued frames, and reconnects when the connection is lost.
 struct Worker {
     endpoint: Arc<Endpoint>,
     shared: Arc<LinkState>,
@@ -242,8 +242,9 @@ impl Worker {
                         {
                             let _ = inbox.send(wrap(LinkEvent::Disowned)).await;
                         }
-                        // Ignore the refusal if this node has meanwhile raised its start number above `known`. A peer that was suspended may answer
-                        // an old handshake late.
+                        // A peer refuses the handshake if it has seen a newer start of this node, and reports that start as `known`. Ignore the
+                        // refusal if this node's start number is already above `known`. That can happen when a suspended peer answers an old
+                        // handshake late.
                         if let LinkError::Refused(Refusal { known_start: Some(known), .. }) = error
                             && known.number >= (self.endpoint.start)().number
                         {
@@ -375,7 +376,8 @@ impl Worker {
             .into());
         }
         if welcome.node != peer {
-            let text = format!("looked for {peer}, {} answers: correct the address of {peer}", welcome.node);
+            let text =
+                format!("expected {peer}, but {} answered: correct the address of {peer}", welcome.node);
             return Err(LinkError::Refused(Refusal {
                 code: RefusalCode::WrongNode,
                 text,
@@ -477,7 +479,7 @@ async fn watch(read: &mut ReadHalf<Stream>) -> LinkError {
         // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => LinkError::Closed { doing: DOING },
         Ok(_) => HandshakeError::Malformed {
-            what: "bytes follow the answer on a connection that only carries frames the other way",
+            what: "unexpected bytes after the handshake answer on a send-only connection",
         }
         .into(),
         Err(source) => LinkError::Io { doing: "reading", source },

@@ -85,8 +85,10 @@ fn term(cluster: &Cluster, node: usize) -> u64 {
     value.and_then(|value| value.trim().parse().ok()).expect("a node tells its term")
 }
 
-/// Q10: a follower is killed, and restarted under load after more than four election timeouts. The leader must not change. `E2E_RETURNS=10` repeats
-/// this ten times, with 10 s of downtime each, and also checks latency: in at least nine rounds, every write must finish within 500 ms.
+/// A follower is killed, and restarted under load after more than four election timeouts. The leader must not change.
+///
+/// With `E2E_RETURNS=10`, the test does ten restarts, each after 10 s of downtime. It then also checks latency: for at least nine of the restarts,
+/// every write must finish within 500 ms. Known bug Q10.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_returns_after_an_absence_costs_no_leader() {
     let long = setting("E2E_RETURNS");
@@ -114,8 +116,9 @@ async fn a_follower_that_returns_after_an_absence_costs_no_leader() {
     assert!(long.is_none() || calm * 10 >= returns * 9, "{calm} of {returns} returns were calm");
 }
 
-/// Q14: with read leases, a node must not vote during the first election timeout after its start. So in a rolling restart, each leader must wait
-/// until it can hand over to a node that is allowed to vote. No transfer may fail. `E2E_ROLLS=N` repeats the rolling restart N times.
+/// No leadership transfer may fail in a rolling restart with read leases. With leases, a node must not vote during the first election timeout after
+/// its start. So each leader must wait until it can transfer leadership to a node that may vote. `E2E_ROLLS=N` repeats the rolling restart N times.
+/// Known bug Q14.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_with_leases_always_finds_a_successor() {
     let settings = "[reads]\nby = \"lease\"\n\n[limits]\nsegment_bytes = \"4MiB\"\n";
@@ -139,11 +142,14 @@ async fn a_rolling_restart_with_leases_always_finds_a_successor() {
     writers.stop().await;
     for node in 0..cluster.size() {
         let log = cluster.said(node).expect("it ran");
-        assert!(!log.contains("has not taken over") && !log.contains("stops as the leader"), "{log}");
+        assert!(
+            !log.contains("has not taken over") && !log.contains("stopping while still the leader"),
+            "{log}"
+        );
     }
 }
 
-/// Q11: a node is removed while it is down. After its restart, the peers refuse its connections, and the node tells its callers that it was removed.
+/// A node is removed while it is down. After its restart, the peers refuse its connections, and the node tells its callers that it was removed. Known bug Q11.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_removed_while_it_was_down_learns_it_when_it_returns() {
     let mut cluster = Cluster::start(3).expect("three servers start");

@@ -14,8 +14,9 @@ const SOME: usize = 50;
 /// How long the leader stays down: several election timeouts, so that an unsafe election could happen. A correct cluster passes for any value.
 const WITHOUT_LEADER: Duration = Duration::from_secs(3);
 
-/// Q01: only the leader and one follower store the latest writes. That follower then restarts on an older copy of its data folder, and the leader
-/// stops. The follower must not vote: its vote could elect the third node, which lacks those writes.
+/// Restoring an older copy of a data folder must not lose an acknowledged write. Only the leader and one follower store the latest writes. That
+/// follower then restarts on an older copy of its data folder, and the leader stops. The follower must not vote: its vote could elect the third node,
+/// which lacks those writes. Known bug Q01.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_of_a_data_folder_costs_no_acknowledged_write() {
     let folders = tempfile::tempdir().expect("there is a folder for temporary files");
@@ -41,7 +42,7 @@ async fn an_older_copy_of_a_data_folder_costs_no_acknowledged_write() {
     std::fs::remove_dir_all(&data).expect("the folder can be removed");
     std::fs::rename(&copy, &data).expect("the copy takes its place");
     cluster.run(restored).expect("it starts on the older copy");
-    cluster.wait_log(restored, "this node holds less than it acknowledged").expect("it notices the loss");
+    cluster.wait_log(restored, "this node lacks data that it has acknowledged").expect("it notices the loss");
     cluster.kill(leader).expect("it runs");
     cluster.run(third).expect("it starts again");
     tokio::time::sleep(WITHOUT_LEADER).await;

@@ -1,4 +1,5 @@
-//! The import of a real log of status changes gives the expected numbers, even if processes are killed in between.
+//! Tests `quorate import` with a real CSV file of status changes. The numbers of committed and rejected rows must be correct, even if processes are
+//! killed during the import.
 
 use std::process::{Command, Output, Stdio};
 

@@ -6,7 +6,8 @@ use quorate_sim::check::linearizable::history::{Answer, Call, Operation, Phase, 
 use crate::history::Record;
 use crate::load::Load;
 
-/// The number of acknowledgements to wait for, so that the history has enough answers to forge.
+/// The number of acknowledged proposals to wait for. The test needs many recorded answers: it falsifies one at a time, and the linearizability check
+/// must detect each change.
 const SOME: usize = 400;
 
 /// Computes the state of a `lifecycle` instance from its revision. This is possible because the machine cycles through three states.

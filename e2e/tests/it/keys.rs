@@ -34,7 +34,7 @@ async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions)
     }
 }
 
-/// Q06: the clocks of all nodes jump by more than a day, and the client repeats its request.
+/// The clocks of all nodes jump by more than a day, and the client repeats its request. Known bug Q06.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_request_is_answered_once_although_all_clocks_leap() {
     let Some(clocks) = permitted(Clocks::find()) else { return };
@@ -59,7 +59,8 @@ async fn a_repeated_request_is_answered_once_although_all_clocks_leap() {
     assert_eq!(propose(&client, "job", "start", &start).await, first, "the first answer is given again");
 }
 
-/// Q04: a client causes thousands of large rejections, each listing 1,000 allowed events. Other requests with idempotency keys still succeed.
+/// A client sends thousands of requests that are rejected. Each rejection is large, because it lists 1,000 allowed events. Other requests with
+/// idempotency keys must still succeed. Known bug Q04.
 #[tokio::test(flavor = "multi_thread")]
 async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     let cluster = Cluster::start(3).expect("three servers start");
@@ -90,9 +91,9 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     create(&client, "lifecycle", "other").await;
 }
 
-/// Q02, Q03: a client retries a request whose answer was evicted from the table of idempotency keys. The request must not be
-/// applied again. The error must report an unknown outcome, because `not_accepted` would make the client resend the request
-/// with a new key. The test is slow: filling the table takes 524,288 writes.
+/// A client retries a request whose answer was evicted from the table of idempotency keys. The request must not be applied again. The error must
+/// report an unknown outcome, because `not_accepted` would make the client resend the request with a new key. The test is slow: filling the table
+/// takes 524,288 writes. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     if setting("E2E_LONG").is_none() {

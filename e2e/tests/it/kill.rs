@@ -26,7 +26,7 @@ async fn every_acknowledged_proposal_survives_random_kills_exactly_once_on_every
         let begin = Instant::now();
         // The seed fixes which nodes are killed and the pauses between kills. Runs still differ, because the timing of real processes varies.
         let mut random = 0x9E37_79B9_7F4A_7C15_u64;
-        // A slow machine continues beyond the planned duration until it has made `KILLS_MIN` kills.
+        // On a slow computer, the loop runs longer than planned, until it has killed a node `KILLS_MIN` times.
         while begin.elapsed() < long || kills < KILLS_MIN {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let victim = usize::try_from(random >> 33).expect("31 bits") % 3;

@@ -44,7 +44,7 @@ pub(crate) struct Load {
 pub(crate) struct Tally {
     /// The number of acknowledged proposals.
     count: AtomicUsize,
-    /// The number of calls that a client gave up after all its retries. The load tries them again.
+    /// The number of calls for which the client library returned an error despite its own retries. The test then repeats the call.
     failed: AtomicUsize,
     /// The longest time of a call from its first attempt to its answer, in milliseconds.
     slowest_ms: AtomicU64,

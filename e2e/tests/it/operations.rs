@@ -38,8 +38,8 @@ async fn a_rolling_restart_fails_no_request() {
     verify(&cluster, load).await;
 }
 
-/// The disk of the leader does 20 writes per second, those of the others hundreds. Another node leads within ten seconds, under load, and the
-/// slow node does not take the leadership back.
+/// Tests that a leader with a slow disk is replaced under load. The leader's disk does 20 writes per second, while the other disks do hundreds.
+/// Another node must become leader within ten seconds, and the slow node must not become leader again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_ten_seconds() {
     let cluster = three(quorate_e2e::Network::Loopback);
@@ -108,7 +108,7 @@ async fn a_node_joins_behind_a_cut_log_and_one_that_is_removed_says_so() {
     verify(&cluster, load).await;
 }
 
-/// Q11: checks that a removed node refuses a request at once and reports its removal, and that `cluster status` then tries the next endpoint.
+/// Checks that a removed node refuses a request at once and reports its removal, and that `cluster status` then tries the next endpoint. Known bug Q11.
 async fn refuses_callers(cluster: &Cluster, removed: usize) {
     let begin = Instant::now();
     let answer = http_get(cluster.api(removed), "/v1/machines").expect("its process goes on");

@@ -1,4 +1,5 @@
-//! A job queue: workers take the oldest job, and a lease returns the jobs of a worker that died. Each job is finished exactly once, although it may start twice.
+//! Tests a job queue. Workers take the oldest job. If a worker dies, its job times out and returns to the queue. Each job is finished exactly once,
+//! although it may start twice.
 
 use std::time::Duration;
 

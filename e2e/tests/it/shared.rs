@@ -25,7 +25,8 @@ const CALLS_LEN: u64 = 400;
 /// The number of attempts before a client gives up.
 const ATTEMPTS: usize = 2;
 
-/// The number of calls so far for each slot. A slot holds one shared instance at a time.
+/// All test clients share `SLOTS` state machine instances. This type counts the calls for each slot. After every `CALLS_LEN` calls, the slot gets a
+/// new instance with a new id.
 #[derive(Default)]
 pub(crate) struct Shared {
     calls: [AtomicU64; SLOTS],
@@ -84,7 +85,7 @@ impl Wish {
     }
 }
 
-/// One client of the shared instances.
+/// A test client. All such clients send their calls to the same few state machine instances.
 pub(crate) struct Worker {
     number: usize,
     patient: Client,
@@ -139,7 +140,7 @@ impl Worker {
         }
     }
 
-    /// Write options with a random kind of request id: a key, a session, or none.
+    /// Returns the options for the next write request. The kind of request id is random: a key, a session, or none.
     async fn options(&mut self) -> (Known, WriteOptions) {
         let known = [Known::Key, Known::Session, Known::No][self.random.below(3)];
         self.requests += 1;

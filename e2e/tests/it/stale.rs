@@ -35,7 +35,7 @@ pub(crate) struct Readers {
 }
 
 impl Readers {
-    /// Starts readers of these endpoints.
+    /// Starts one thread for each node in `endpoints`. Each thread keeps sending stale reads to its node.
     pub(crate) fn start(endpoints: &[Endpoint], recorder: &Recorder) -> Readers {
         let stop = Arc::new(AtomicBool::new(false));
         let reader = |endpoint: &Endpoint| {

@@ -32,7 +32,7 @@ async fn a_rolling_upgrade_loses_nothing_and_repeats_nothing() {
         cluster.wait_ready(node).expect("it gets ready again");
     }
     load.progress(SOME).await;
-    // Q05: the new version has raised the feature level. The old version refuses to start on this data, and changes nothing.
+    // The new version has raised the feature level. The old version refuses to start on this data, and changes nothing. Known bug Q05.
     let has_risen = |node| {
         let metrics = http_get(cluster.api(node), "/metrics").unwrap_or_default();
         metrics.lines().any(|line| line == "quorate_feature_level 4")

@@ -17,7 +17,7 @@ struct Queue {
 /// Selects one of the waiting jobs for a worker.
 type Choose = fn(&HashSet<u64>) -> Option<u64>;
 
-/// The defect: every hash set has an order of its own, so each node gives the worker another job.
+/// The defect: every hash set has its own iteration order, so the nodes can select different jobs for the same worker.
 fn any(waiting: &HashSet<u64>) -> Option<u64> {
     waiting.iter().next().copied()
 }

@@ -32,7 +32,7 @@ pub struct Finding {
     pub line: usize,
     /// The rule's short name, as exemptions name it.
     pub rule: &'static str,
-    /// The problem and its solution.
+    /// The text for the developer: describes the rule violation and how to fix it.
     pub message: String,
 }
 

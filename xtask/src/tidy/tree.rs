@@ -56,12 +56,12 @@ impl Tree {
         Ok(tree)
     }
 
-    /// The file at this path.
+    /// Looks up a text file by its `path`, relative to the workspace root. Returns `None` if there is no such text file.
     pub fn get(&self, path: &str) -> Option<&TextFile> {
         self.files.iter().find(|file| file.path == path)
     }
 
-    /// The Rust files.
+    /// Iterates over all Rust source files in this directory tree, each with its `RustText`.
     pub fn rust(&self) -> impl Iterator<Item = (&TextFile, &RustText)> {
         self.files.iter().filter_map(|file| file.rust.as_ref().map(|rust| (file, rust)))
     }

@@ -7,7 +7,7 @@ use crate::tidy::{Finding, Tree};
 
 /// How many vague pronouns a folder may have for each 1,000 words.
 const PER_THOUSAND_MAX: usize = 2;
-/// The minimum word count that is used to compute a folder's limit of vague pronouns. So even a folder with little text may have two.
+/// A folder with fewer words than this is treated as if it had this many. So even a very small folder may contain a few vague pronouns.
 const WORDS_MIN: usize = 1_000;
 
 /// The words that count as vague pronouns in comments and documents.

@@ -133,7 +133,7 @@ async fn download(
     let mut backup = tokio::select! {
         opened = &mut opening => opened?,
         () = tokio::time::sleep(LINE_EVERY) => {
-            note("no byte yet: if the cluster serves, a node writes its state to its disk first");
+            note("no data received yet: if the cluster is available, a node is first writing a snapshot to its disk");
             opening.await?
         }
     };

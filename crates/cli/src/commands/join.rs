@@ -129,7 +129,7 @@ fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failur
 /// Writes the address of this node to the file JOINING, with an fsync.
 fn write_note(note: &Path, address: &str) -> std::io::Result<()> {
     if let Some(directory) = note.parent() {
-        // Only the owner may access the data folder, as when the node creates it.
+        // Create the data folder with access for its owner only. A normal start of a node uses the same permissions.
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     let mut file = File::create(note)?;

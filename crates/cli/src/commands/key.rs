@@ -108,12 +108,13 @@ pub(crate) fn proof_of(machine: &str, id: &str, record: &HistoryRecord) -> Strin
 /// Returns the signer's name and public key, or `None` if the record is unsigned.
 fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(String, String)>, &'static str> {
     let Some(proof) = &record.signed else { return Ok(None) };
-    let key = from_hex(&proof.public_key).ok_or("the public key is not a key")?;
-    let signature = from_hex(&proof.signature).ok_or("the signature is not a signature")?;
+    let key = from_hex(&proof.public_key).ok_or("the public key is malformed")?;
+    let signature = from_hex(&proof.signature).ok_or("the signature is malformed")?;
     if !is_signed(&key, &proof.text, &signature) {
-        return Err("it does not fit the text and the key");
+        return Err("it does not match the text and the key");
     }
-    let text: SignedText = serde_json::from_str(&proof.text).map_err(|_| "the text is no proposal")?;
+    let text: SignedText =
+        serde_json::from_str(&proof.text).map_err(|_| "the signed text is not a proposal")?;
     let proposal = &text.proposal;
     let same_wish = match &record.what {
         HistoryKind::Created { .. }
@@ -134,7 +135,7 @@ fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(Str
         && proposal.data == record.data
         && record.actor.as_ref() == Some(&text.by);
     if !same {
-        return Err("the signed proposal is another one");
+        return Err("the signed proposal does not match the history record");
     }
     if record.time_ms > text.until_ms {
         return Err("its time limit had passed");

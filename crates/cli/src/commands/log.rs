@@ -80,7 +80,7 @@ fn conclude(totals: &Totals, torn: u64) -> Result<Exit, Failure> {
     ));
     if torn > 0 {
         warn(&format!(
-            "{torn} places are torn, by a crash or because the node is writing: the next start removes them"
+            "{torn} writes are incomplete, after a crash or because the node is writing: the next start removes them"
         ));
     }
     if totals.newer > 0 {
@@ -156,7 +156,9 @@ fn data_folder(dir: &Path) -> Result<PathBuf, Failure> {
     let what = format!("{} is not the data directory of a node: it has no file {IDENTITY}", dir.display());
     let failure = Failure::new(Exit::Error, what);
     Err(match nodes.first() {
-        Some(node) => failure.hint(format!("the nodes of `quorate dev` lie one deeper, as in {node}")),
+        Some(node) => {
+            failure.hint(format!("`quorate dev` keeps each node in a subdirectory, such as {node}"))
+        }
         None => failure,
     })
 }

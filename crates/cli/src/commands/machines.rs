@@ -99,7 +99,7 @@ fn rehearse(
     context: Option<String>,
     steps: &str,
 ) -> Result<Exit, Failure> {
-    let [file] = files else { return Err(Failure::usage("--run plays the events of one file")) };
+    let [file] = files else { return Err(Failure::usage("--run needs exactly one file")) };
     if let Some(context) = &context {
         json_object("--context", context)?;
     }

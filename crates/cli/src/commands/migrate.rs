@@ -20,9 +20,9 @@ pub(crate) async fn migrate(context: &mut Context, machine: &str, dry_run: bool)
         show(context, &plan)?;
     }
     if is_blocked {
-        let what = "nothing was moved: some instances have no place in the newest version";
+        let what = "nothing was moved: some instances cannot be migrated to the newest version";
         return Err(Failure::new(Exit::Error, what)
-            .hint("say in `migrate` of a new version where they go: docs/machines.md shows how"));
+            .hint("apply a new version with a `migrate` section for them: docs/machines.md shows how"));
     }
     if dry_run {
         let is_complete = plan.rows.iter().all(|row| row.fault.is_none());

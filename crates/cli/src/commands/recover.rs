@@ -134,7 +134,7 @@ fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, 
     }
     if let Some(mark) = survey.mark() {
         note(&format!(
-            "these were given up already: cluster {} was made of {}. If that command was interrupted, run the same command again; otherwise it \
+            "these folders were given up already: cluster {} was created from {}. If that command was interrupted, run the same command again; otherwise it \
              changes nothing",
             mark.cluster, mark.founder
         ));

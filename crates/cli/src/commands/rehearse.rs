@@ -54,7 +54,8 @@ pub(crate) fn rehearse(
     for step in split(steps) {
         if let Some(later) = step.strip_prefix('+') {
             let later = humantime::parse_duration(later).map_err(|error| {
-                Failure::usage(format!("--run: {step:?} is no time: {error}")).hint("write it as in +30m")
+                Failure::usage(format!("--run: {step:?} is not a valid duration: {error}"))
+                    .hint("write it as in +30m")
             })?;
             stage.wait(step, u64::try_from(later.as_millis()).unwrap_or(u64::MAX), &mut rows);
             continue;

@@ -202,7 +202,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Starts to handle the signals. Without this they would end the process.
+    /// Installs handlers for SIGINT, SIGTERM, SIGHUP and SIGUSR1. Without a handler, each of these signals would end the process.
     pub(crate) fn new() -> Result<Signals, Failure> {
         let listen = |kind| {
             signal(kind)

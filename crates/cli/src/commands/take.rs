@@ -55,7 +55,7 @@ pub(crate) async fn transact(context: &mut Context, arguments: TransactArgs) -> 
     };
     let text = text.map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
     let transaction: Transaction = serde_json::from_str(&text).map_err(|error| {
-        Failure::usage(format!("{} is no transaction: {error}", file.display()))
+        Failure::usage(format!("{} is not a valid transaction: {error}", file.display()))
             .hint(r#"write {"steps":[{"machine":"job","id":"1","event":"start"}]}"#)
     })?;
     let (key, options) = repetition.options();

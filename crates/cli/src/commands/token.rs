@@ -54,7 +54,7 @@ async fn create(
         if !roles.iter().any(is_known) {
             let known = Role::ALL.map(Role::name).join(", ");
             warn(&format!(
-                "the role {} alone opens no route: the roles of the server are {known}",
+                "the role {} alone gives no access to the API: the roles of the server are {known}",
                 grant.role
             ));
         }

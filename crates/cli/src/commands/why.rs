@@ -81,7 +81,7 @@ fn figures(status: &ClusterStatus) -> String {
     let leader = status.members.iter().find(|member| status.leader == Some(member.id));
     let (commit, p99) = leader.map_or((0, 0), |leader| (leader.commit, leader.fsync_p99_us.unwrap_or(0)));
     format!(
-        "nothing holds the cluster back: node {} leads, all {} nodes answer, {} entries are committed, and 99% of the \
+        "no problem found: node {} leads, all {} nodes answer, {} entries are committed, and 99% of the \
          leader's fsyncs took up to {} us",
         status.leader.unwrap_or(0),
         status.members.len(),

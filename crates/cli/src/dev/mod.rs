@@ -362,7 +362,7 @@ fn advice(arguments: &DevArgs, console: &str, endpoints: &str, count: usize) -> 
         "   (here you can also kill nodes and start them again)"
     };
     let mut text = format!(
-        "\nAn answer means: on the disk of {quorum} of {count}. The data stays in {dir}; Ctrl-C stops the cluster,\n\
+        "\nAn acknowledged write is on the disk of {quorum} of {count}. The data stays in {dir}; Ctrl-C stops the cluster,\n\
          and neither that nor `kill -9` of any process loses anything.\n\n\
          In a browser:\n  {console}{buttons}\n\n\
          In another terminal:\n  export QUORATE_ENDPOINTS={endpoints}"

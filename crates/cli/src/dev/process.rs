@@ -89,7 +89,7 @@ impl DevNode {
         let (answer, done) = oneshot::channel();
         // Ignore a send error, which occurs only during shutdown: awaiting `done` then fails too, and that error is returned.
         let _ = self.orders.send((order, answer)).await;
-        done.await.unwrap_or_else(|_| Err("the cluster stops".to_owned()))
+        done.await.unwrap_or_else(|_| Err("the cluster is stopping".to_owned()))
     }
 }
 
@@ -185,7 +185,7 @@ impl Keeper {
         let mut child = command.process_group(0).spawn().map_err(cannot)?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let (Some(pid), Some(stdin)) = (pid, child.stdin.take()) else {
-            return Err(format!("node {} has ended at once", self.id));
+            return Err(format!("node {} exited immediately after its start", self.id));
         };
         self.running = Some(Running { child, stdin, pid });
         self.told.send_replace(State::Running { pid: pid.as_raw_nonzero().get().unsigned_abs() });

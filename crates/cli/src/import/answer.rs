@@ -63,8 +63,12 @@ impl Session {
         loop {
             let sent = &lines;
             let answers = self.insist(|client| async move { client.propose_all(sent).await }).await?;
-            let answers =
-                answers.ok_or_else(|| Failure::new(Exit::Error, "a whole batch is never forgotten"))?;
+            let answers = answers.ok_or_else(|| {
+                Failure::new(
+                    Exit::Error,
+                    "unexpected reply to a batch: the session or its answers have expired",
+                )
+            })?;
             if answers.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
                 self.pulse.beat();
             }
@@ -91,7 +95,12 @@ impl Session {
     pub(crate) async fn definition(&self) -> Result<MachineDefinition, Failure> {
         let asked = self.insist(|client| async move { client.machine(&self.machine, None).await }).await?;
         self.pulse.beat();
-        asked.ok_or_else(|| Failure::new(Exit::Error, "the definition of a machine is never forgotten"))
+        asked.ok_or_else(|| {
+            Failure::new(
+                Exit::Error,
+                "unexpected reply when reading the definition: the session or its answers have expired",
+            )
+        })
     }
 
     /// Returns the highest commit index of all nodes, or 0 if no node answers. The import uses it to recognise replies to an earlier import.
@@ -106,7 +115,7 @@ impl Session {
         self.pulse.beat();
         opened.map(|_| ()).ok_or_else(|| {
             let what = "the cluster no longer keeps its answers to an earlier import of this file, so it is unknown which rows were applied";
-            Failure::new(Exit::Unknown, what).hint("see what is there, and import a file of the rows that are missing")
+            Failure::new(Exit::Unknown, what).hint("check which instances exist and their states, and import a file of the rows that are missing")
         })
     }
 
@@ -116,10 +125,10 @@ impl Session {
         BatchLine { machine, id, request, ..BatchLine::default() }
     }
 
-    /// Repeats a call until the cluster has answered it. `None` if an earlier import sent the same request and the cluster has forgotten the answer.
+    /// Retries `call` until the cluster replies. Returns `None` if an earlier import sent the same request and the cluster no longer stores the reply.
     ///
     /// # Errors
-    /// If the cluster refuses the call, or if it has answered no row at all within the timeout of the import.
+    /// Fails if the cluster refuses the call. Also fails if no request of this import has received a reply for the length of the import's timeout.
     async fn insist<T, F>(&self, call: impl Fn(Client) -> F) -> Result<Option<T>, Failure>
     where
         F: Future<Output = Result<T, ClientError>>,

@@ -87,8 +87,10 @@ pub(crate) async fn import(
         return Ok(Exit::Ok);
     }
     if hopeless == found.rows && hopeless > 0 {
-        let what = format!("{machine} knows no event and no state of this file: nothing was proposed");
-        return Err(Failure::usage(what).hint("`quorate machines` lists all machines: is it another one?"));
+        let what = format!("{machine} has none of the events and states in this file: nothing was proposed");
+        return Err(
+            Failure::usage(what).hint("check the name of the machine: `quorate machines` lists all machines")
+        );
     }
     let mut report = Report {
         file,
@@ -142,7 +144,8 @@ async fn propose_all(
     Ok(())
 }
 
-/// Warns of events and states that the machine does not have. Each row with such a name will be rejected. Returns the number of these rows.
+/// Prints a warning for each event or state that appears in the imported file but not in the machine definition. Returns the number of rows that use
+/// these unknown names. Those rows will be rejected.
 fn warn_of_unknown_names(definition: &MachineDefinition, found: &Scan) -> u64 {
     let words = Words::of(definition);
     let mut hopeless = 0;

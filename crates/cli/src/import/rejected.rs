@@ -46,7 +46,8 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// A rejected row, or a row for which the cluster no longer has the answer.
+/// A row of the imported file that the cluster rejected, or may have rejected. The second case occurs if an earlier import sent the row and the
+/// cluster no longer stores the reply.
 #[derive(Debug)]
 pub(crate) struct RejectedRow {
     pub(crate) number: u64,
@@ -62,7 +63,8 @@ pub(crate) struct RejectedFile {
     path: PathBuf,
     columns: Vec<String>,
     writer: Option<csv::Writer<File>>,
-    /// Whether the path is the default one (no `--rejected`). If the default path is not writable, the file goes to the current directory.
+    /// True if the user gave no path for the file of rejected rows (`--rejected`). In that case, the import falls back to the current directory if it
+    /// cannot create the file at the default path.
     is_default: bool,
     /// The file of rejected rows from an earlier import, if there is one.
     known: Option<KnownRows>,

@@ -62,7 +62,7 @@ pub(crate) struct DryReport {
 }
 
 impl Counts {
-    /// The number of answered rows.
+    /// The number of rows of the imported file that the cluster has processed, including rejected rows.
     pub(crate) fn rows(&self) -> u64 {
         self.committed + self.ignored + self.rejected + self.answered_earlier
     }

@@ -14,13 +14,13 @@ pub(crate) struct Row {
     pub(crate) id: String,
     /// Whether the row's instance must be created before the row is proposed. Set by `Runner`.
     pub(crate) creates: bool,
-    /// The event or target state that the row proposes, with its data.
+    /// The proposal built from this row of the imported file: an event or a target state, and optional data.
     pub(crate) propose: Propose,
-    /// The cells of the row in the file, for the file of rejected rows.
+    /// The original cells of this imported row. If the row is rejected, they are copied to the file that lists the rejected rows.
     pub(crate) cells: Vec<String>,
 }
 
-/// The cells of a row by column, not yet checked.
+/// The instance id, event, target state and data from one row of the imported file, before validation.
 #[derive(Default, Debug)]
 pub(crate) struct Parts {
     pub(crate) id: String,

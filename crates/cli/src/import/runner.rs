@@ -74,10 +74,10 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Runs until every row is answered.
+    /// Sends all rows of the imported file to the cluster, and waits for all replies.
     ///
     /// # Errors
-    /// The failure of the first row without an answer. Rows in flight are dropped; the next import repeats them.
+    /// Stops at the first failure and returns it. The method does not wait for the replies to rows in flight; a repeated import sends those rows again.
     pub(crate) async fn run(&mut self, source: &Source, progress: &mut Progress) -> Result<(), Failure> {
         let mut rows = source.rows()?;
         let mut tick = tokio::time::interval(PROGRESS_EVERY);
@@ -145,7 +145,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Records the outcome of a row's request, and queues the next request for the same instance.
+    /// Records the outcome of a request for one row of the imported file. Then queues the next request for the same instance, if there is one.
     fn settle(&mut self, mut row: Row, outcome: Option<LineOutcome>) -> Result<(), Failure> {
         let lane = self.lanes.get_mut(&row.id).expect("each row in flight has a lane");
         let is_refused =

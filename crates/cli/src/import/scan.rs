@@ -21,7 +21,7 @@ pub(crate) struct Scan {
     /// The number of different ids, or a lower bound if `ids_exact` is false.
     pub(crate) ids: u64,
     pub(crate) ids_exact: bool,
-    /// The number of rows with each event, and with each target state.
+    /// For each event name, the number of rows in the imported file that propose this event. `targets` has the same counts for target states.
     pub(crate) events: BTreeMap<String, u64>,
     pub(crate) targets: BTreeMap<String, u64>,
     /// The session id, computed from the file and the name of the machine.

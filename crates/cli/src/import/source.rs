@@ -31,7 +31,7 @@ pub(crate) struct Source {
     is_jsonl: bool,
 }
 
-/// One pass over the rows.
+/// Reads the rows of an imported file one at a time, from first to last.
 #[derive(Debug)]
 pub(crate) struct Rows {
     path: PathBuf,
@@ -84,7 +84,7 @@ impl Source {
             Some("csv") => false,
             Some("jsonl" | "ndjson") => true,
             Some(_) | None => {
-                let what = format!("{}: the format of an import is told by its name", path.display());
+                let what = format!("{}: cannot tell the format from the file name", path.display());
                 return Err(Failure::usage(what).hint("name it .csv or .jsonl"));
             }
         };
@@ -181,14 +181,14 @@ fn header(path: &Path, csv: &mut csv::Reader<Metered>) -> Result<Vec<String>, Fa
         return bad(format!("there is no column `id`; the columns are: {found}"));
     }
     if !has("event") && !has("to") {
-        return bad(format!("there is no column `event` and none `to`; the columns are: {found}"));
+        return bad(format!("there is no column `event` or `to`; the columns are: {found}"));
     }
     for (position, column) in columns.iter().enumerate() {
         if column.is_empty() {
             return bad(format!("column {} has no name", position + 1));
         }
         if columns[..position].contains(column) {
-            return bad(format!("the column `{column}` stands there twice"));
+            return bad(format!("the column `{column}` appears twice"));
         }
     }
     Ok(columns)

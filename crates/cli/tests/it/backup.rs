@@ -100,7 +100,7 @@ fn a_file_is_never_overwritten_by_mistake_and_a_damaged_one_is_named() {
     assert!(!dir.path().join("a.backup.part").exists(), "the file has its name");
     assert_eq!((&made["members"], &made["definitions"]), (&serde_json::json!([1]), &serde_json::json!(1)));
     assert_eq!(quorate(&["backup", "verify", &file, "-o", "json"]).json(), made);
-    quorate(&["backup", "restore", &file, "--data-dir", &at("data")]).check(1, &["err:is there already"]);
+    quorate(&["backup", "restore", &file, "--data-dir", &at("data")]).check(1, &["err:exists already"]);
 
     let whole = std::fs::read(&file).expect("a file");
     let mut flipped = whole.clone();
@@ -109,7 +109,7 @@ fn a_file_is_never_overwritten_by_mistake_and_a_damaged_one_is_named() {
         (&flipped[..], "err:b.backup is damaged at byte"),
         (&whole[..whole.len() - 1], "err:copy it again"),
         (&whole[..0], "err:the file is empty"),
-        (b"id,event\n", "err:this is no backup"),
+        (b"id,event\n", "err:this is not a backup"),
     ] {
         let file = write(dir.path(), "b.backup", bytes);
         quorate(&["backup", "verify", &file]).check(1, &[said]);

@@ -48,7 +48,7 @@ impl Run {
         self
     }
 
-    /// Stdout as JSON.
+    /// Parses the command's stdout as JSON. Panics if it is not valid JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}\n{self:#?}"))
     }

@@ -53,7 +53,7 @@ fn the_unit_starts_the_node_that_the_certificate_names() {
     assert_eq!(setting("node.data_dir"), format!("/var/lib/{}", value("StateDirectory=")));
 }
 
-/// The objects in the file for Kubernetes.
+/// Parses the manifest `kubernetes/quorate.yaml` and returns its Kubernetes objects.
 fn objects() -> Vec<Yaml> {
     YamlLoader::load_from_str(&file("kubernetes/quorate.yaml")).expect("it is YAML")
 }
@@ -64,7 +64,7 @@ fn spec<'a>(objects: &'a [Yaml], kind: &str, name: &str) -> &'a Yaml {
     &objects.iter().find(is_it).unwrap_or_else(|| panic!("there is no {kind} {name}"))["spec"]
 }
 
-/// The element of a list with this name.
+/// Returns the first element of the YAML array `list` whose field `name` has the given value.
 fn named<'a>(list: &'a Yaml, name: &str) -> &'a Yaml {
     let mut all = list.as_vec().expect("a list").iter();
     all.find(|one| text(&one["name"]) == name).unwrap_or_else(|| panic!("there is no {name}"))

@@ -97,7 +97,8 @@ fn without_numbers_of_json(word: &str) -> String {
     word
 }
 
-/// Runs all commands of a page in this folder and compares the output. A command must fail if and only if the page shows an error.
+/// Runs the example commands of a documentation page, with `dir` as the working directory. Compares their output with the output shown on the page. A
+/// command must fail if and only if the page shows an error for it.
 fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
     let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
     let folder = program.parent().expect("the program lies in a folder").to_string_lossy();
@@ -141,7 +142,7 @@ fn every_recipe_does_what_the_page_shows() {
     run(examples, dir.path(), "");
 }
 
-/// T22: every command in docs/lost-quorum.md must work, because an operator first uses that document in an emergency.
+/// Every command in docs/lost-quorum.md must work, because an operator first uses that document in an emergency. Known bug T22.
 #[test]
 fn the_page_of_a_lost_quorum_leads_to_a_cluster_that_serves() {
     let dir = tempfile::tempdir().expect("a directory");

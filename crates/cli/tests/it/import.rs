@@ -190,8 +190,8 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
             b"name,event\na,start\n",
             "line 1: there is no column `id`; the columns are: name, event",
         ),
-        ("no-event.csv", b"id,state\na,start\n", "line 1: there is no column `event` and none `to`"),
-        ("twice.csv", b"id,event,id\na,start,b\n", "line 1: the column `id` stands there twice"),
+        ("no-event.csv", b"id,state\na,start\n", "line 1: there is no column `event` or `to`"),
+        ("twice.csv", b"id,event,id\na,start,b\n", "line 1: the column `id` appears twice"),
         (
             "short.csv",
             b"id,event,note\r\na,start,x\r\nb,start\r\n",

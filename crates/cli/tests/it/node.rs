@@ -66,7 +66,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
         let found: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
         assert_eq!(found["state"], "good", "{line}");
     }
-    inspect.check(0, &["out:CLOSED:0 stopped in order", "out:NODE:0 node n1", "out:PEERS:0 0 peers met"]);
+    inspect.check(0, &["out:CLOSED:0 clean shutdown", "out:NODE:0 node n1", "out:PEERS:0 0 peers met"]);
     damage_is_named(&data);
 }
 
@@ -251,7 +251,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     assert!(Command::new("kill").args(["-TERM", &id]).status().expect("kill runs").success());
     assert_eq!(child.wait().expect("it ends").code(), Some(0));
     dev.run(&["cluster", "remove", "4"]).check(0, &["out:n4 is removed"]);
-    dev.run(&["cluster", "remove", "4"]).check(3, &["err:no member"]);
+    dev.run(&["cluster", "remove", "4"]).check(3, &["err:not a member"]);
     dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"]).check(3, &["err:never reused", "err:5"]);
     // Regression test: `cluster add` accepted a node id so large that the log could not be opened again (Q08).
     for id in ["18446744073709551615", "9007199254740993", "9007199254740992"] {
@@ -295,8 +295,12 @@ fn server_says(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
     (child, told)
 }
 
-/// Regression test: the cluster had added a node, and the node died before it had any data (Q15). All later starts were
-/// refused. A joined node did not start without `--join` (Q19).
+/// Tests two restarts of a node that joins a cluster:
+///
+/// - The cluster adds the node, but the node dies before it has any data. Running the same command again must finish the join.
+/// - After the join, the node must be able to restart without `--join`.
+///
+/// Known bugs Q15 and Q19.
 #[test]
 fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -326,7 +330,8 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     last_word(&told);
 }
 
-/// Q15: a node died while it joined. Without `--join` it must not start, because it would begin its own cluster and accept writes there.
+/// A node that crashed while it was joining a cluster must refuse to start without `--join`. Otherwise it would create a separate cluster and accept
+/// writes there. Known bug Q15.
 #[test]
 fn a_node_that_was_joining_begins_no_cluster_of_its_own() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -55,7 +55,7 @@ fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
             &["propose", "a/b", "start", "--data", "[1]"],
             "--data is not a JSON object: invalid type: array, expected an object",
         ),
-        (&["propose", "a/b", "start", "--data", r#"{"by":1,"by":2}"#], "--data: by: the key is there twice"),
+        (&["propose", "a/b", "start", "--data", r#"{"by":1,"by":2}"#], "--data: by: duplicate key"),
         (
             &["propose", "a/b", "start", "--data", r#"{"n":[1,99999999999999999999]}"#],
             "--data: n[1]: the number",

@@ -148,8 +148,8 @@ fn refused(survivor: &str, new: &str, old: &str) {
     quorate(&["recover", survivor, "--give-up", old]).check(2, &["err:--into"]);
     quorate(&["recover", survivor, "--into", new, "--give-up", "yes"]).check(2, &["err:32 hex digits"]);
     quorate(&["recover", survivor, "--into", new, "--give-up", other])
-        .check(1, &["err:another one was named"]);
-    quorate(&["recover", survivor, "--into", survivor, "--give-up", old]).check(1, &["err:is there already"]);
+        .check(1, &["err:the cluster to give up is different"]);
+    quorate(&["recover", survivor, "--into", survivor, "--give-up", old]).check(1, &["err:exists already"]);
     quorate(&["recover", survivor, survivor]).check(1, &["err:in use"]);
     quorate(&["recover", survivor, "/does/not/exist"]).check(1, &["err:no such directory"]);
     let copy = format!("{survivor}-copy");

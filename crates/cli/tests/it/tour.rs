@@ -57,7 +57,7 @@ fn the_tour() {
         .check(0, &["out:created", "out:rejected: no_transition", r#"out:{"by":"ann"}"#]);
 
     run(&["cluster", "transfer", "2"]).check(0, &["out:n2", "out:leader"]);
-    run(&["cluster", "transfer", "9"]).check(3, &["err:no voter", "err:`quorate cluster status`"]);
+    run(&["cluster", "transfer", "9"]).check(3, &["err:not a voter", "err:`quorate cluster status`"]);
     let moved = run(&["cluster", "transfer", "3", "-o", "json"]);
     assert_eq!(moved.check(0, &[]).json(), json!({ "leader": 3 }), "{moved:#?}");
 

@@ -313,7 +313,7 @@ async fn a_silent_endpoint_is_not_waited_for_when_another_answers() {
     assert!(asked[0].contains("idempotency-key: k0") && answered[0].contains("idempotency-key: k0"));
 }
 
-/// Q03: the first endpoint has not answered and may still apply the call. So the refusal of the second endpoint does not mean "not accepted".
+/// The first endpoint has not answered and may still apply the call. So the refusal of the second endpoint does not mean "not accepted". Known bug Q03.
 #[tokio::test]
 async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
     let hung = Fake::start(vec![Deed::Silence]).await;
@@ -377,7 +377,7 @@ async fn a_read_is_repeated_and_its_failure_is_never_unknown() {
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error:?}");
 }
 
-/// Q11: if a node answers that it was removed, the client asks the next endpoint. This holds for reads and writes.
+/// If a node replies that it is no longer a member of the cluster, the client tries the next endpoint. This holds for reads and writes. Known bug Q11.
 #[tokio::test]
 async fn a_removed_node_is_passed_over() {
     let gone = problem("removed", "not_accepted");

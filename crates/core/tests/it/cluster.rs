@@ -1,6 +1,6 @@
-//! A few cores that exchange messages under the control of a test: the smallest cluster that can show a rule of the thesis. Every message
-//! goes through the codec, every step is checked against the invariants, and only durable data survives a crash. Random failures are tested
-//! by the simulator.
+//! A small test cluster: a few `Raft` instances that exchange messages under the control of a test. Tests use it to check the rules of the Raft
+//! thesis. Every message is encoded and decoded, the invariants are checked after every step, and only durable data survives a crash. Random failures
+//! are tested by the simulator, not here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -205,8 +205,8 @@ impl Cluster {
         self.nodes.extend(joined.nodes);
     }
 
-    /// A cluster whose node n holds, after the bootstrap entry, entries of the terms in `logs[n - 1]`. The term of each node is that of its
-    /// last entry. Logs with the same first terms have the same first entries.
+    /// Builds a cluster with the given logs. The log of node n has the bootstrap entry, and then one entry for each term in `logs[n - 1]`. Entries
+    /// with the same index and term are identical on all nodes. The current term of each node is the term of its last entry.
     pub(crate) fn of_terms(logs: &[&[u64]]) -> Cluster {
         let members = 1..=logs.len() as u64;
         let bootstrap = Entry::bootstrap(Membership::of_voters(members.clone().map(id)));

@@ -13,7 +13,7 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::cluster::{Cluster, id, small_config};
 
-/// Three nodes that hold the same entries of these terms after the bootstrap entry.
+/// Creates a cluster of three nodes with identical logs: the bootstrap entry, then one entry for each term number in `terms`.
 fn three(terms: &[u64]) -> Cluster {
     Cluster::of_terms(&[terms, terms, terms])
 }
@@ -102,7 +102,8 @@ fn one_copy_that_is_put_back_ends_the_unavailability() {
     assert!(serves(&mut cluster, 400));
 }
 
-/// Figure 3.2: a vote compares only ids, so a damaged node still refuses a candidate with an older log.
+/// A node with a damaged log entry still knows the term and index of that entry. It can therefore vote by the usual rule (Figure 3.2): it refuses a
+/// candidate whose log is less up to date.
 #[test]
 fn a_damaged_node_votes_by_the_ids_of_its_log_and_never_stands() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1, 1], &[1]]);
@@ -168,7 +169,8 @@ fn nothing_behind_a_hole_is_acknowledged_or_applied_before_it_is_whole() {
     assert!(cluster.node(3).facts.contains(&Fact::Whole));
 }
 
-/// An append that contains the lost entry repairs it. An append with another entry at that index replaces it, as usual.
+/// A follower has a damaged entry, and the leader sends an entry for the same index. If the terms are equal, the follower repairs its entry. If the
+/// terms differ, the follower truncates its log and appends the leader's entry.
 #[test]
 fn an_append_repairs_under_the_same_id_and_cuts_under_another() {
     for (term, repaired) in [(1, true), (2, false)] {
@@ -271,8 +273,8 @@ fn a_lost_state_commits_nothing_with_a_node_that_is_behind() {
     assert!(commit(7) < Index(4));
 }
 
-/// T91: repair must not displace replication. A damaged node that gets no answers asks less and less often, each time one peer for a
-/// limited number of entries.
+/// Repair requests must not use up the bandwidth that replication needs. If a node with damaged entries gets no answers, it sends its requests less
+/// and less often. Each request goes to one peer and asks for a limited number of entries. Known bug T91.
 #[test]
 fn questions_without_answers_become_rare() {
     let mut cluster = three(&[1; 600]);

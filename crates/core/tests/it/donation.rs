@@ -17,7 +17,7 @@ fn constrain(cluster: &mut Cluster) {
     }
 }
 
-/// T10: only node 2 reaches a majority, and it lacks committed entries. The nodes that hold them reach only node 2.
+/// Only node 2 reaches a majority, and it lacks committed entries. The nodes that hold them reach only node 2. Known bug T10.
 #[test]
 fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
     let mut cluster = Cluster::new(5).donating();
@@ -90,7 +90,7 @@ fn s3_6_1_nothing_is_cut_for_what_a_candidate_is_given() {
     assert_eq!(cluster.terms(1), [0, 1], "its own entry stays");
 }
 
-/// R18: a donation that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore donations.
+/// A donation that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore donations. Known bug R18.
 #[test]
 fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
     let entry = |term, index| Entry {
@@ -121,7 +121,7 @@ fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
     }
 }
 
-/// A candidate accepts a donation from a voter in an older term, because a leader created the entries. The candidate's term does not change.
+/// A candidate accepts donated entries even if the voter that sends them is in an older term than the candidate. The candidate's term does not change.
 #[test]
 fn s3_5_what_is_given_may_come_from_an_older_term() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 1], &[1, 1]]).donating();

@@ -18,7 +18,6 @@ fn led_by_one() -> Cluster {
     cluster
 }
 
-/// Three nodes of these priorities.
 fn of_priorities(priorities: [u8; 3]) -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=3).map(id)))];
     Cluster::of_logs((1..).zip(priorities).map(|(node, priority)| {
@@ -57,8 +56,8 @@ fn stepped_down(cluster: &Cluster, number: u64) -> Vec<&'static str> {
     cluster.node(number).facts.iter().filter_map(reason).collect()
 }
 
-/// T82: the leader's disk works, but far slower than the others. The followers commit without it, and clients wait only for the leader's
-/// disk.
+/// A leader transfers the leadership if its disk works but is far slower than the disks of the followers. Otherwise clients would wait for the slow
+/// disk, even for entries that are already committed. Known bug T82.
 #[test]
 fn s6_2_a_leader_whose_disk_is_slower_than_the_others_hands_over_and_does_not_come_back() {
     let mut cluster = led_by_one();
@@ -115,7 +114,7 @@ fn s6_2_where_all_disks_are_slow_nobody_moves() {
     assert!(gave_way(&cluster, 1).is_empty());
 }
 
-/// T93: a short delay of the leader's disk is no reason to hand over.
+/// A leader does not give up the leadership when its disk is slow only for a short time. Known bug T93.
 #[test]
 fn s6_2_a_disk_that_is_slow_now_and_then_is_no_reason() {
     let mut cluster = led_by_one();
@@ -153,8 +152,7 @@ fn s6_2_a_leader_that_commits_stays_although_one_follower_receives_no_entries() 
     assert_eq!(stepped_down(&cluster, 1), [""; 0]);
 }
 
-/// T90: entries from node 1 are lost, but heartbeats and probes arrive. A failure detector that relies on heartbeats alone would not
-/// notice.
+/// Entries from node 1 are lost, but heartbeats and probes arrive. A failure detector that relies on heartbeats alone would not notice. Known bug T90.
 #[test]
 fn s6_2_a_leader_whose_entries_do_not_arrive_steps_down_and_lets_others_stand() {
     let mut cluster = led_by_one();
@@ -236,7 +234,7 @@ fn s3_10_the_leadership_does_not_move_while_members_change() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// T19 (NuRaft #436): a node of priority 0 does not lead while another node can.
+/// A node with priority 0 does not become the leader as long as another node can be elected. Known bug T19 (NuRaft #436).
 #[test]
 fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
     let mut cluster = of_priorities([100, 0, 100]);

@@ -1,5 +1,5 @@
-//! Q07: messages that a hostile member may send. Each is dropped and reported, and the receiver does not change: no assertion fails, the
-//! term does not rise out of reach, and nothing is committed.
+//! Messages that a hostile member may send. Each is dropped and reported, and the receiver does not change: no assertion fails, the term does not
+//! rise out of reach, and nothing is committed. Known bug Q07.
 
 use std::sync::Arc;
 

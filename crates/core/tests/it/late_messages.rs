@@ -47,7 +47,7 @@ fn a_late_answer_never_rewinds_what_is_known_of_a_peer() {
     }
 }
 
-/// R24 (raft-rs #557): a rejected append never lowers the next index to the match index or below.
+/// A rejected append never lowers the next index to the match index or below. Known bug R24 (raft-rs #557).
 #[test]
 fn a_refusal_never_leads_below_what_matches() {
     let mut cluster = settled_leader();
@@ -104,7 +104,7 @@ fn a_conflict_with_what_is_committed_is_refused() {
     assert_eq!(cluster.raft(3).last(), EntryId::new(1, 10));
 }
 
-/// R27 (raft-rs #209, tikv #7353), T33: a follower commits only entries that the request proves to be equal to the leader's.
+/// A follower commits only entries that the request proves to be equal to the leader's. Known bugs R27 (raft-rs #209, tikv #7353), T33.
 #[test]
 fn a_follower_commits_no_more_than_the_request_covers() {
     // Only n3 holds entries of term 2. The leader of term 3 has other entries at those indices, and its commit index is 6.
@@ -117,7 +117,7 @@ fn a_follower_commits_no_more_than_the_request_covers() {
     assert_eq!(cluster.raft(3).commit_index(), Index(2));
 }
 
-/// T25 (hashicorp/raft #695): a heartbeat has no log consistency check, so it must not commit entries that the follower has not acknowledged.
+/// A heartbeat has no log consistency check, so it must not commit entries that the follower has not acknowledged. Known bug T25 (hashicorp/raft #695).
 #[test]
 fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1, 2, 2, 2, 2]]);
@@ -183,8 +183,8 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
     assert!(matches!(cluster.node(3).facts.last(), Some(Fact::Ignored { .. })));
 }
 
-/// T27 (etcd/raft, the append ABA race): index 3 is written in term 2, replaced in term 3 and written again. The completion of the first write does
-/// not make the new entry durable.
+/// Index 3 is written in term 2, replaced in term 3 and written again. The completion of the first write does not make the new entry durable. Known
+/// bug T27 (etcd/raft, the append ABA race).
 #[test]
 fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1], &[1]]);
@@ -201,8 +201,8 @@ fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
     let acknowledged: Vec<_> =
         cluster.sent().into_iter().map(|envelope| (envelope.to, envelope.message)).collect();
     let acknowledgement = Message::AppendResponse { matched: Index(3) };
-    // The leaders of terms 2 and 3 each sent an entry for index 3, and both get an acknowledgement. This is also correct for term 2: the follower
-    // acknowledged that entry while it was on disk, before the second write replaced it.
+    // The follower sends two acknowledgements for index 3: one to the leader of term 2, and one to the leader of term 3. The first is correct too:
+    // when it was sent, the entry of term 2 was still on the follower's disk.
     assert_eq!(acknowledged, [(id(1), acknowledgement.clone()), (id(2), acknowledgement)]);
 }
 
@@ -340,7 +340,7 @@ fn a_leader_that_cannot_read_back_for_a_peer_gives_way() {
     assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never answered");
 }
 
-/// R17 (openraft #1795), R28, R30 (raft-rs #465): entries read from disk are sent only if the peer still needs them next.
+/// Entries read from disk are sent only if the peer still needs them next. Known bugs R17 (openraft #1795), R28, R30 (raft-rs #465).
 #[test]
 fn entries_read_back_are_checked_against_the_log_of_now() {
     let fetched = |entries: Vec<Entry>| Input::Fetched { peer: id(3), entries };

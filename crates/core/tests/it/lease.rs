@@ -107,8 +107,8 @@ fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
     assert!(!verdict(u64::MAX, 10));
 }
 
-/// T54, `ReadBeforeOwnCommit`: a leader does not know the newest commit index until it has committed an entry of its own term, so until then it
-/// answers no read, even with a valid lease.
+/// A leader does not know the newest commit index until it has committed an entry of its own term, so until then it answers no read, even with a
+/// valid lease. Known bug T54; catches the planted bug `ReadBeforeOwnCommit`.
 #[test]
 fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     let mut cluster = led_by_one();
@@ -294,7 +294,7 @@ fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
         clocks(&mut cluster, 3_000 + step / 20);
         cluster.tick(2);
     }
-    // The leader has stored the send times of only a few of the heartbeat rounds above. Even so, the responses to a new round must extend the lease.
+    // The leader has now sent far more heartbeat rounds than it can store send times for. One more round must still extend the lease.
     clocks(&mut cluster, 3_100);
     cluster.tick(2);
     assert!(is_leased(&mut cluster, 3_100 + LEASE_MS / 2));

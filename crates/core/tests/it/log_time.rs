@@ -198,7 +198,8 @@ fn a_log_that_is_ahead_runs_at_half_speed_even_with_an_entry_in_each_millisecond
     }
 }
 
-/// Each heartbeat is answered only after the next one was sent. The leader must not take this for a pause.
+/// The network is slow: each heartbeat is answered only after the next one was sent. The leader must not conclude that its own process was suspended,
+/// because it would then allow a larger clock skew.
 #[test]
 fn a_slow_network_does_not_widen_the_allowed_skew() {
     let mut cluster = led_with_clocks();

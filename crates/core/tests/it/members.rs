@@ -56,7 +56,7 @@ fn led_by_one(size: u64) -> Cluster {
     cluster
 }
 
-/// Q07: while a leader lives, a node accepts messages from all members, even from the newest learner, but not from unknown nodes.
+/// While a leader lives, a node accepts messages from all members, even from the newest learner, but not from unknown nodes. Known bug Q07.
 #[test]
 fn the_newest_member_is_heard_while_a_leader_lives_and_a_stranger_is_not() {
     let mut cluster = led_by_one(3);
@@ -126,7 +126,7 @@ fn s4_3_a_node_is_replaced_in_one_request() {
     assert_eq!(voters(&cluster, 4), [1, 2, 4]);
 }
 
-/// T5, T18 (etcd #3699, #10563; openraft #1796): a removed leader commits its removal, steps down and hands over to a successor.
+/// A removed leader commits its removal, steps down and hands over to a successor. Known bugs T5, T18 (etcd #3699, #10563; openraft #1796).
 #[test]
 fn s4_2_2_a_removed_leader_commits_its_removal_and_hands_over() {
     let mut cluster = led_by_one(3);
@@ -315,7 +315,7 @@ fn s4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
     assert_eq!(cluster.node(1).ended, [(1, ClusterEnd::Refused(ClusterRefusal::NotYet))]);
 }
 
-/// T6 (etcd `campaign_learner_must_vote`): a node votes according to its term and its log, even if it does not know that it is a voter.
+/// A node votes according to its term and its log, even if it does not know that it is a voter. Known bug T6 (etcd `campaign_learner_must_vote`).
 #[test]
 fn s4_a_node_that_knows_of_no_members_votes() {
     let mut cluster = Cluster::new(3);

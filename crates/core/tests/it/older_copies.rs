@@ -1,4 +1,4 @@
-//! Q01: a voter whose data folder is an older copy holds less than it acknowledged. It neither votes nor counts until it has caught up.
+//! A voter whose data folder is an older copy holds less than it acknowledged. It neither votes nor counts until it has caught up. Known bug Q01.
 
 use quorate_core::message::{Envelope, Ground, Loss, Message};
 use quorate_core::raft::Raft;
@@ -8,8 +8,13 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::cluster::{Cluster, heartbeat, heartbeat_answer, id};
 
-/// Node 1 leads. Only nodes 1 and 2 have acknowledged five writes. Then node 2 was restarted from a copy of its disk that lacks them. No
-/// message has been delivered since.
+/// Builds a cluster in which node 2 has lost entries that it acknowledged. The steps are:
+///
+/// 1. Node 1 becomes the leader, and node 3 is disconnected.
+/// 2. Nodes 1 and 2 commit five commands.
+/// 3. Node 2 restarts from an older copy of its disk, which lacks these commands.
+///
+/// No message is delivered after the restart.
 fn restored() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
@@ -66,7 +71,8 @@ fn a_voter_that_is_behind_confirms_no_reads() {
     assert_eq!(cluster.node(1).reads.len(), 1);
 }
 
-/// The leader crashes before the restored voter has caught up. No node is elected until the leader is back, and nothing is lost.
+/// A voter is restored from an older copy of its disk, and the leader crashes before that voter has caught up. The voter refuses to vote, so the two
+/// running nodes cannot elect a leader. The old leader restarts and is elected again, and no committed entry is lost.
 #[test]
 fn without_the_leader_a_restored_voter_elects_nobody() {
     let mut cluster = restored();
@@ -236,7 +242,8 @@ fn a_node_without_data_that_a_member_disowns_elects_nobody() {
     assert!(!cluster.raft(2).is_behind());
 }
 
-/// A new leader does not know yet which entries of its log are committed, so a restored voter must receive all of them.
+/// A voter that was restored from an older copy of its disk must get all committed entries before it counts in quorums again. A new leader does not
+/// know yet which entries are committed. It therefore requires the voter to catch up with the leader's whole log.
 #[test]
 fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1], &[1, 1]]);
@@ -304,8 +311,8 @@ fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     assert!(!cluster.raft(2).is_behind());
 }
 
-/// Q07: a node believes that it has lost entries only if the heartbeat carries the node's own keyed hash (seal). Otherwise a hostile member
-/// could stop all nodes from voting.
+/// A node believes that it has lost entries only if the heartbeat carries the node's own keyed hash (seal). Otherwise a hostile member could stop all
+/// nodes from voting. Known bug Q07.
 #[test]
 fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     let mut cluster = Cluster::new(3);
@@ -368,7 +375,8 @@ fn only_the_answer_to_its_own_loss_ends_it() {
     cluster.slow_disks.insert(id(2));
     cluster.ask(1, 2, 1, heartbeat(Some(Loss { number, through: last })));
     assert!(!cluster.raft(2).is_behind());
-    // Q24: the status shows `behind` until the recovery is durable. Operators rely on the status before they restore the next node.
+    // The node has caught up, but its status must show `behind` until this fact is on disk. An operator who restores several nodes from backups
+    // checks this status before restoring the next one. Known bug Q24.
     assert!(cluster.raft(2).status().behind, "after a crash now, the node would be behind again");
     cluster.persist(2, usize::MAX);
     assert!(!cluster.raft(2).status().behind);

@@ -26,7 +26,8 @@ fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
     }
 }
 
-/// Runs `check` for each combination of answers of `count` nodes, where each answer is 0, 1 or 2.
+/// Calls `check` with every list of `count` values from 0 to 2, one value for each node. A test interprets the values as votes (missing, granted,
+/// refused) or as match indices.
 fn for_each_answer(count: usize, mut check: impl FnMut(&[usize])) {
     let mut answer = vec![0; count];
     loop {

@@ -170,7 +170,7 @@ fn s3_4_a_candidate_that_a_majority_refused_gives_up() {
     assert_eq!(cluster.raft(1).role(), Role::Follower);
 }
 
-/// R08 (d-engine #340): a candidate follows a leader of its term, even if the logs do not agree and it rejects the append.
+/// A candidate follows a leader of its term, even if the logs do not agree and it rejects the append. Known bug R08 (d-engine #340).
 #[test]
 fn s3_4_a_candidate_yields_to_a_leader_of_its_own_term() {
     for message in [
@@ -316,7 +316,8 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
     assert_eq!(truncated, [4, 5, 6, 7], "only c, d, e and f hold what contradicts the leader");
 }
 
-/// R26 (async-raft 6d53aa1) and the footnote of 3.5: one probe for each conflicting term, not one for each entry.
+/// To find where a follower's log matches its own, the leader needs one attempt for each conflicting term, not one for each conflicting entry (thesis
+/// 3.5). Known bug R26 (async-raft 6d53aa1).
 #[test]
 fn s3_5_a_refusal_skips_a_whole_term_of_conflicting_entries() {
     let leader: Vec<u64> = [vec![1; 10], vec![3; 300]].concat();
@@ -445,7 +446,8 @@ fn s3_7_a_follower_that_was_down_is_brought_up_to_date() {
     assert_eq!(cluster.raft(3).status().applied, Index(22));
 }
 
-/// R57, `PromiseBeforeFsync`, `VoteNotPersisted`: no vote or acknowledgement is sent before the data is on disk.
+/// A node sends a vote only after the vote is on disk, and acknowledges an entry only after the entry is on disk. Known bug R57; catches the planted
+/// bugs `PromiseBeforeFsync` and `VoteNotPersisted`.
 #[test]
 fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
     let mut cluster = Cluster::new(3);
@@ -501,7 +503,8 @@ fn s3_8_the_commit_index_is_learned_anew_after_a_restart_and_nothing_is_lost() {
     }
 }
 
-/// R10 (openraft 558e1b9): a single voter also waits for its disk, and a slow disk does not make it raise the term.
+/// The only voter of a cluster becomes the leader only after its own vote is on disk. It commits an entry only after the entry is on disk. A slow
+/// disk does not make it raise the term again. Known bug R10 (openraft 558e1b9).
 #[test]
 fn s3_8_a_single_voter_leads_and_commits_with_its_own_disk() {
     let mut cluster = Cluster::new(1);

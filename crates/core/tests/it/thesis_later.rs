@@ -62,7 +62,7 @@ fn s6_2_a_leader_whose_own_disk_stands_makes_room_where_the_others_are_a_quorum(
     assert_eq!(cluster.leaders(), [1]);
 }
 
-/// R04 (openraft #2080): a leader reaches only one of four followers. It steps down, so that the followers can elect another leader.
+/// A leader reaches only one of four followers. It steps down, so that the followers can elect another leader. Known bug R04 (openraft #2080).
 #[test]
 fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_another() {
     let mut cluster = Cluster::new(5);
@@ -119,8 +119,8 @@ fn s6_2_a_forced_election_is_heard_while_a_leader_lives() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// T47, R39, `ReadBeforeOwnCommit`: a leader knows which entries of earlier terms are committed only after it has committed an entry of its
-/// own term.
+/// A leader knows which entries of earlier terms are committed only after it has committed an entry of its own term. Known bugs T47 and R39; catches
+/// the planted bug `ReadBeforeOwnCommit`.
 #[test]
 fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     let mut cluster = Cluster::new(3);
@@ -143,7 +143,7 @@ fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     assert_eq!(cluster.node(1).reads, [(7, Index(2))]);
 }
 
-/// R35, `ReadWithoutRound`: an isolated leader cannot confirm a read with a quorum, so it must not answer the read.
+/// An isolated leader cannot confirm a read with a quorum, so it must not answer the read. Known bug R35; catches the planted bug `ReadWithoutRound`.
 #[test]
 fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -248,7 +248,7 @@ fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
     );
 }
 
-/// R02 (openraft #1796, etcd #8243, canonical/raft #142): nodes with a lower term learn the higher one from refusals.
+/// Nodes with a lower term learn the higher one from refusals. Known bug R02 (openraft #1796, etcd #8243, canonical/raft #142).
 #[test]
 fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     // Only n1 has term 9, with an old log. n2 and n3 have newer logs and term 2.
@@ -283,7 +283,7 @@ fn s9_6_a_node_of_a_higher_term_and_a_leader_find_together() {
     assert!(cluster.numbers().into_iter().all(|number| cluster.raft(number).leader() == Some(id(leader))));
 }
 
-/// R03 (openraft #1839): a late grant does not start a second campaign.
+/// A late grant does not start a second campaign. Known bug R03 (openraft #1839).
 #[test]
 fn s9_6_a_pre_vote_that_comes_late_is_void() {
     let mut cluster = Cluster::new(3);

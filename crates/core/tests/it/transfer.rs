@@ -40,8 +40,8 @@ fn s3_10_the_leadership_moves_at_once_to_a_node_that_has_caught_up() {
     }
 }
 
-/// T12: a successor that lacks entries would lose its election, and the cluster would have no leader. So the leader sends it `TimeoutNow`
-/// only once the successor's log is complete, and meanwhile no entries are added.
+/// In a leadership transfer, the leader sends `TimeoutNow` only after the target node has all entries. Meanwhile the leader appends no new entries. A
+/// target with missing entries would lose the election and leave the cluster without a leader. Known bug T12.
 #[test]
 fn s3_10_the_successor_is_brought_up_to_date_before_it_is_told() {
     let mut cluster = led_by_one();
@@ -64,7 +64,7 @@ fn s3_10_the_successor_is_brought_up_to_date_before_it_is_told() {
     assert_eq!(cluster.terms(3), cluster.terms(1));
 }
 
-/// The bound of thesis 3.10: after one election timeout the old leader takes proposals again.
+/// If a leadership transfer does not finish within one election timeout, the leader aborts it and accepts proposals again (thesis 3.10).
 #[test]
 fn s3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
     let mut cluster = led_by_one();
@@ -81,7 +81,7 @@ fn s3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
     assert_eq!(cluster.raft(1).commit_index(), cluster.raft(1).last().index);
 }
 
-/// T12: impossible transfers are refused at once, each with its own reason.
+/// A request for an impossible leadership transfer is refused at once, and the refusal gives the reason. Known bug T12.
 #[test]
 fn s3_10_a_transfer_that_cannot_be_is_refused_with_the_reason() {
     let refused = |cluster: &mut Cluster, from: u64, to: Option<u64>| {
@@ -119,7 +119,8 @@ fn s3_10_a_successor_is_chosen_among_those_that_are_heard() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// A successor that may not vote says so at once. Otherwise the leader would take no proposals for an election timeout.
+/// The target of a leadership transfer is currently not allowed to vote, so it cannot take over. It reports this to the leader at once. Otherwise the
+/// leader would wait for a whole election timeout, and accept no proposals during that time.
 #[test]
 fn a_successor_that_may_not_vote_answers_the_leader() {
     let mut cluster = led_by_one();

@@ -61,7 +61,7 @@ fn a_file_that_is_cut_short_or_too_long_or_no_backup_is_refused() {
     }
     assert_eq!(damage(&[&whole[..], &[0]].concat()).0, whole.len());
     assert_eq!(damage(&[]).1, "the file is empty");
-    assert!(damage(b"id,event\n").1.starts_with("this is no backup"));
+    assert!(damage(b"id,event\n").1.starts_with("this is not a backup"));
     let disk = SimDisk::new(Rng::new(2));
     disk.plant(NAME, &whole);
     let refused = SnapshotFile::open_backup(&disk, NAME, Level { machine: 0, ..Level::FIRST }).map(drop);

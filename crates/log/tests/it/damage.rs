@@ -117,7 +117,8 @@ fn open_all(disk: &SimDisk) -> Option<Stored> {
     }
 }
 
-/// Cases T1, T2, T3: a torn last batch after a crash before the sync is removed, and everything before it is kept.
+/// A crash before the sync can leave the last batch incomplete. Recovery removes that batch and keeps all earlier batches. See cases T1, T2 and T3 in
+/// `docs/log-format.md`.
 #[test]
 fn an_unfinished_batch_at_the_end_is_cut() {
     let (disk, stored) = sound();
@@ -167,7 +168,7 @@ fn a_misplaced_batch_is_damage() {
     check_damage(moved, &segment(3), to, "this is the batch that belongs");
 }
 
-/// Cases D4 to D10, D13 and D14: whole files that were replaced, truncated or deleted.
+/// The log reports damage if whole files were replaced, truncated or deleted. See cases D4 to D10, D13 and D14 in `docs/log-format.md`.
 #[test]
 fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
     let reopened = |disk: &SimDisk| open(disk, SEGMENT_BYTES).map(|(_, stored)| stored);
@@ -213,11 +214,11 @@ fn a_segment_that_is_gone_swapped_emptied_or_older_is_damage() {
     let (disk, _) = sound();
     disk.uproot("LOG");
     disk.uproot("PEERS");
-    check_damage(reopened(&disk), "LOG", 0, "holds more than a new one");
+    check_damage(reopened(&disk), "LOG", 0, "the log is not new");
 }
 
-/// R49: if a node lost its log but kept its identity, its peers would accept it, and it could vote a second time in
-/// the same term.
+/// A node that has connected to peers and then lost its log must not start with a new, empty log. The node still has its identity, so its peers would
+/// accept it, and it could vote twice in the same term. Known bug R49.
 #[test]
 fn a_log_that_is_gone_is_not_made_anew_once_peers_were_met() {
     let (disk, _) = sound();

@@ -14,7 +14,7 @@ fn sim() -> SimDisk {
     SimDisk::new(Rng::new(1))
 }
 
-/// R59, T78: after a failed sync, the kernel may mark unwritten pages as clean, and a retry would falsely succeed. So the log must never retry.
+/// After a failed sync, the kernel may mark unwritten pages as clean, and a retry would falsely succeed. So the log must never retry. Known bugs R59, T78.
 #[test]
 fn a_failed_sync_or_write_poisons_the_log_for_good() {
     for fault in [Fault::SyncError, Fault::WriteError] {
@@ -30,7 +30,7 @@ fn a_failed_sync_or_write_poisons_the_log_for_good() {
     }
 }
 
-/// R58, T30: the switch to a new segment needs several syncs. If any of them fails, the log refuses all further calls.
+/// The switch to a new segment needs several fsyncs. If any of them fails, the log refuses all further calls. Known bugs R58 and T30.
 #[test]
 fn a_failed_sync_within_a_rotation_poisons_the_log() {
     let mut poisoned = 0;
@@ -88,7 +88,7 @@ fn a_full_disk_is_told_apart_leaves_the_log_as_it_was_and_votes_still_fit() {
     assert_eq!((stored.hard_state, stored.last), (vote(2, 2), EntryId::new(2, last + 5)));
 }
 
-/// T27: `sync` returns the number of the last durable write. A log index would be ambiguous, because a truncated index is written again.
+/// `sync` returns the number of the last durable write. A log index would be ambiguous, because a truncated index is written again. Known bug T27.
 #[test]
 fn several_writes_become_one_batch_and_the_last_number_is_attested() {
     let disk = sim();
@@ -157,7 +157,8 @@ fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
     }
 }
 
-/// R63: reads are positional, so a reader and the writer never share a file cursor. A `ReadPlan` still returns its entries after they were truncated.
+/// A reader thread gets the entries of its `ReadPlan` even while the writer truncates and replaces these entries. Each read names its file offset, so
+/// the two threads share no file cursor. Known bug R63.
 #[test]
 fn a_reader_on_another_thread_sees_what_was_planned_while_the_writer_goes_on() {
     let dir = tempfile::tempdir().unwrap();
@@ -197,7 +198,8 @@ fn a_read_checks_what_it_serves() {
     assert!(matches!(plan.read(&disk), Err(LogError::Corrupt { file, .. }) if file == name));
 }
 
-/// T87: if a peer loses its data folder and creates a new one, the peer has a new incarnation. This node refuses that peer with the error `OtherIncarnation`.
+/// If a peer loses its data folder and creates a new one, the peer has a new incarnation. This node refuses that peer with the error
+/// `OtherIncarnation`. Known bug T87.
 #[test]
 fn a_folder_of_another_node_or_cluster_and_a_peer_with_another_store_are_refused() {
     let disk = sim();
@@ -240,8 +242,8 @@ fn peers_are_remembered_up_to_a_bound() {
     assert_eq!(identity.known_incarnation(NodeId::new(max)), Some(u128::from(max)));
 }
 
-/// Q23: a temporary read error while the log is opened is reported as an I/O error, never as damage. The test includes the read
-/// of a segment that an interrupted snapshot install left behind.
+/// A temporary read error while the log is opened is reported as an I/O error, never as damage. The test includes the read of a segment that an
+/// interrupted snapshot install left behind. Known bug Q23.
 #[test]
 fn a_failed_read_at_a_start_is_not_called_damage() {
     let disk = sim();

@@ -1,5 +1,5 @@
-//! Recovery of a cluster that has lost its quorum (T22): its log is copied to a new cluster. After a crash at any
-//! point the old folder is unchanged, and the new one is complete or no node starts on it.
+//! Tests the recovery from a lost quorum, which copies the log from an old data folder into the folder of a new cluster. A crash at any point leaves
+//! the old folder unchanged. A node can start on the new folder only if the copy is complete. Known bug T22.
 
 use std::sync::Arc;
 
@@ -99,7 +99,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         let before: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
         let (source, mut stored) = look(&old).unwrap();
         assert!(stored.last.index.0 >= 60, "what was acknowledged is there");
-        // Q07: simulate a hostile member that raised the term of the old cluster to a huge value. The new cluster must not inherit that term.
+        // Simulate a hostile member that raised the term of the old cluster to a huge value. The new cluster must not inherit that term. Known bug Q07.
         stored.snapshot = stored.snapshot.map(|meta| SnapshotMeta { term: Term(1 << 61), ..meta });
         let new = SimDisk::new(Rng::new(8));
         found(&source, &stored, &new, &founding(&stored)).unwrap();

@@ -54,7 +54,7 @@ fn of_writes_that_find_no_room_together_those_in_front_that_fit_are_written() {
     assert_eq!((stored.hard_state, stored.last), (vote(2, 2), EntryId::new(1, 20)));
 }
 
-/// Writes entries until the log wants a file for its next segment.
+/// Writes entries until the current segment is half full and the log asks its caller to prepare the next segment file. Returns the size of that file.
 fn fill_half(log: &mut Log<SimDisk>, last: &mut u64) -> u64 {
     loop {
         *last += 1;
@@ -165,7 +165,8 @@ fn an_install_that_finds_no_room_is_finished_later_and_a_crash_on_the_way_leaves
             let _ = install_on_a_full_disk(&disk, skipped);
             disk.heal();
             disk.crash();
-            // The log must open with its state from before or after the snapshot install. If the crash interrupted its creation, it is created again.
+            // The log must open with its state from before or after the snapshot install. If the crash happened while the log was first being
+            // created, `open` creates a new log.
             let (_, stored) = open(&disk, 4096).unwrap_or_else(|error| panic!("{skipped}, {stop}: {error}"));
             let snapshot = newest(&disk).map(|(last, _)| last);
             assert_eq!(stored.snapshot.map(|meta| meta.last), snapshot, "{skipped}, {stop}");

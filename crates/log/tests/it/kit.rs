@@ -186,7 +186,7 @@ pub(crate) fn pieces_of(last: EntryId, len: usize) -> Vec<Bytes> {
     (0..file.pieces()).map(|number| file.piece(number).unwrap().unwrap()).collect()
 }
 
-/// The length of a piece in the tests.
+/// The tests split a snapshot into pieces of this many bytes.
 pub(crate) const PIECE_BYTES: usize = 700;
 
 /// The `StartId` of peers in tests that do not depend on its value.

@@ -185,7 +185,7 @@ fn what_stands_behind_the_end_of_a_log_that_was_closed_means_nothing() {
     }
 }
 
-/// T83: the disk writes the last batch to a wrong offset, perhaps over older batches. The loss must not go unnoticed.
+/// The disk writes the last batch to a wrong offset, perhaps over older batches. The loss must not go unnoticed. Known bug T83.
 #[test]
 fn a_write_that_went_elsewhere_in_its_segment_is_never_lost_silently() {
     let (mut ended, mut behind) = (BTreeMap::new(), 0);
@@ -260,7 +260,7 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
     check(&disk, &truth, &[(2, 6), (3, 12)]);
 }
 
-/// Q26: a damaged batch that was once durable must never be removed as a torn tail (an unfinished last write), even after several restarts.
+/// A damaged batch that was once durable must never be removed as a torn tail (an unfinished last write), even after several restarts. Known bug Q26.
 ///
 /// Only a later batch or the file CLOSED proves that the damaged batch was durable. Both proofs can disappear: a restart removes the later batch if
 /// that batch is torn, and the first write after a restart removes CLOSED.

@@ -86,8 +86,8 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
     check_damage(reopened(&disk), "contradicts its header or its name");
 }
 
-/// R54, R56: a node receives a snapshot in pieces. It ignores a piece that is out of order, repeated, damaged or part of another snapshot. After a
-/// restart, the node needs only the missing pieces.
+/// A node receives a snapshot in pieces. It ignores a piece that is out of order, repeated, damaged or part of another snapshot. After a restart, the
+/// node needs only the missing pieces. Known bugs R54 and R56.
 #[test]
 fn a_snapshot_arrives_in_pieces_that_are_checked_and_resumed_and_never_mixed() {
     let disk = sim();
@@ -171,8 +171,8 @@ fn a_compacted_log_holds_what_it_must_and_says_that_the_rest_is_gone() {
     );
 }
 
-/// R36: entries are truncated and appended again, so a later segment repeats indices of an earlier one. Compaction must not make
-/// the later segment the first one, because recovery would then find entries from before the beginning of the log.
+/// Entries are truncated and appended again, so a later segment repeats indices of an earlier one. Compaction must not make the later segment the
+/// first one, because recovery would then find entries from before the beginning of the log. Known bug R36.
 #[test]
 fn a_log_never_begins_with_a_segment_that_goes_back_behind_it() {
     let disk = sim();
@@ -233,7 +233,7 @@ fn a_gap_between_snapshot_and_log_is_damage_with_a_name() {
         reopened(&disk)
     };
     let name = "snapshot/0000000000000009-0000000000000001.taken";
-    check_damage(without(&|disk| disk.uproot(name)), "the snapshot that holds what was before is missing");
+    check_damage(without(&|disk| disk.uproot(name)), "the snapshot of the earlier entries is missing");
     check_damage(without(&|disk| disk.uproot("LOG")), "there is a snapshot");
     let older = |disk: &SimDisk| {
         disk.uproot(name);

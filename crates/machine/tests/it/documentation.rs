@@ -1,4 +1,5 @@
-//! The examples in `docs/machines.md`: the definitions are valid, and the faults have the documented messages.
+//! Checks the examples in `docs/machines.md`. The valid definitions must be accepted. The invalid examples must produce the error messages that the
+//! document shows.
 
 use quorate_machine::{Format, Limits, parse};
 

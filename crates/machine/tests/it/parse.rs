@@ -104,7 +104,7 @@ error: unknown name "x"
    |
 10 | on.start = { target = "Runing", guard = "x" }
    |                                          ^ states.Init.on.start.guard
-   = help: there are ctx, event, state, now, id, actor, size, has, true, false, null; a text has quotes, as in 'x'
+   = help: the known names are ctx, event, state, now, id, actor, size, has, true, false, null; a string needs quotes, as in 'x'
 
 error: relative and `#id` targets such as "#id" are not supported by this version
   --> m.toml:11:11
@@ -172,7 +172,7 @@ error: a final state handles no events
    |
 26 | on.reset = "Init"
    | ^^ states.End.on
-   = help: remove `on`, or `type` if it is not an end
+   = help: remove `on`, or remove `type` if the state is not final
 "##,
     );
 }
@@ -217,7 +217,7 @@ error: unknown name "x"
   |
 6 |     "Running": {"on": {"stop": {"target": "Init", "guard": "x"}}, "after": {}},
   |                                                             ^ states.Running.on.stop.guard
-  = help: there are ctx, event, state, now, id, actor, size, has, true, false, null; a text has quotes, as in 'x'
+  = help: the known names are ctx, event, state, now, id, actor, size, has, true, false, null; a string needs quotes, as in 'x'
 
 error: `after` is not supported by this version
  --> m.json:6:67
@@ -372,7 +372,7 @@ warning: no event leads out of state "End", and it is not final
    |
 11 | [states.End]
    |         ^^^ states.End
-   = help: write `type = "final"` if it is an end
+   = help: write `type = "final"` if it is a final state
 
 warning: no path leads from "Init" to state "Lost"
   --> m.toml:13:9
@@ -411,7 +411,7 @@ error: duplicate key `b`
   |
 1 | {"a": [1, 2,]}
   |             ^ a
-  = help: JSON allows no comma after the last one
+  = help: JSON allows no comma after the last item
 "#,
     );
     check(
@@ -422,7 +422,7 @@ error: duplicate key `b`
   |
 1 | {"a": 1,}
   |         ^
-  = help: JSON allows no comma after the last one
+  = help: JSON allows no comma after the last item
 "#,
     );
     check(
@@ -439,7 +439,7 @@ error: duplicate key `b`
     check(
         Format::Json,
         "{\"a\": \"\\ud800\"}",
-        r#"error: half of a surrogate pair is no character
+        r#"error: an incomplete surrogate pair in a string
  --> m.json:1:8
   |
 1 | {"a": "\ud800"}

@@ -1,8 +1,10 @@
-// Plays the machines and events on stdin with XState, and prints each step after which the state or the data differs.
+// Compares Quorate with the XState library. Reads machine definitions, event sequences and Quorate's results from stdin, and runs the same events in
+// XState. Fails and prints the first step after which XState's state or data differs from Quorate's.
 const { readFileSync } = require("fs");
 const { SimulatedClock, assign, createActor, createMachine } = require("xstate");
 
-// The expressions of the test are also JavaScript, except for the names and two operators.
+// Compiles a guard or an assignment from a test machine into a JavaScript function. The syntax is already JavaScript, so text replacement is enough:
+// `ctx` becomes `context`, a missing `event.x` becomes 0, and `==` and `!=` become strict comparisons.
 const code = (text) =>
   new Function("args", "const { context, event } = args; return " + text
     .replaceAll("ctx.", "context.").replaceAll("event.x", "(event.x ?? 0)").replaceAll("==", "===").replaceAll("!===", "!=="));

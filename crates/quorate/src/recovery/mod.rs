@@ -99,7 +99,8 @@ impl Survey {
         }
         make_room(into, &beside)?;
         let best = self.best().expect("a survey that passed its check has a best survivor");
-        let mark = new_cluster(best.node).map_err(|error| system("draw a name for", into, &error))?;
+        let mark =
+            new_cluster(best.node).map_err(|error| system("generate a cluster id for", into, &error))?;
         let last = self.write(best, &beside, &mark)?;
         Ok(Recovered { last, ..self.finish(into, &beside, mark)? })
     }
@@ -128,8 +129,8 @@ impl Survey {
         };
         let named = is_new(into);
         if !named && !is_new(beside) {
-            let what = "does not hold the new cluster for which these folders were given up already: name the directory in which it is, or \
-                        remove the file GIVEN-UP in each of them if it never came to be";
+            let what = "does not hold the new cluster for which these folders were given up already: name the directory of that cluster, or \
+                        remove the file GIVEN-UP in each folder if that cluster was never created";
             return Err(RecoveryError::Taken { directory: into.to_owned(), what });
         }
         for (directory, disk) in self.disks() {
@@ -168,7 +169,7 @@ fn founding(
     let term = before.id.term.next();
     Ok(Founding {
         owner: Wanted { cluster: mark.cluster, node },
-        incarnation: random_u128().map_err(|error| system("draw a name for", beside, &error))?,
+        incarnation: random_u128().map_err(|error| system("generate a cluster id for", beside, &error))?,
         hard_state: HardState { term, vote: Some(node), behind: false },
         entry: Entry {
             id: EntryId { term, index: before.id.index.next() },
@@ -203,7 +204,7 @@ fn new_cluster(founder: NodeId) -> Result<GivenUp, StartError> {
 /// The temporary name of the new folder. It is on the same file system, so that the final rename is atomic.
 fn beside(into: &Path) -> Result<PathBuf, RecoveryError> {
     let Some(name) = into.file_name() else {
-        let what = "is no name for a new directory";
+        let what = "is not a valid name for a new directory";
         return Err(RecoveryError::Taken { directory: into.to_owned(), what });
     };
     let mut name = name.to_owned();
@@ -214,7 +215,7 @@ fn beside(into: &Path) -> Result<PathBuf, RecoveryError> {
 /// Checks that the new folder does not exist, and removes the temporary folder of an interrupted recovery.
 fn make_room(into: &Path, beside: &Path) -> Result<(), RecoveryError> {
     if into.exists() {
-        let what = "is there already: name a directory that does not exist, best on the same file system";
+        let what = "exists already: name a directory that does not exist, preferably on the same file system";
         return Err(RecoveryError::Taken { directory: into.to_owned(), what });
     }
     remove_unfinished(beside)
@@ -238,7 +239,7 @@ fn remove_unfinished(beside: &Path) -> Result<(), RecoveryError> {
     let known = ["LOCK", "LOG", "NODE", "PEERS", "wal", "snapshot", "LOG.tmp", "NODE.tmp", "PEERS.tmp"];
     let strangers = names.flatten().any(|entry| !known.iter().any(|name| entry.file_name() == **name));
     if strangers {
-        let what = "is in the way, and holds more than an interrupted recovery leaves: move it away";
+        let what = "is needed as a temporary directory, but holds files that are not from an interrupted recovery: move it away";
         return Err(RecoveryError::Taken { directory: beside.to_owned(), what });
     }
     std::fs::remove_dir_all(beside).map_err(|source| failed("remove", beside, source))

@@ -49,7 +49,8 @@ fn write(
     backup: SnapshotFile<RealDisk>,
     beside: &Path,
 ) -> Result<(quorate_log::GivenUp, EntryId), RecoveryError> {
-    let mark = new_cluster(FIRST_NODE).map_err(|error| system("draw a name for", beside, &error))?;
+    let mark =
+        new_cluster(FIRST_NODE).map_err(|error| system("generate a cluster id for", beside, &error))?;
     let meta = backup.meta();
     let before = LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
     // Do not copy the addresses from the backup: they belong to the old nodes, which may still run.

@@ -60,7 +60,7 @@ impl Found {
     /// A description of the damage; `None` if all data is intact.
     pub fn damage(&self) -> Option<String> {
         if let Some(covered) = self.stored.snapshot_lost {
-            return Some(format!("its snapshot is lost, with all up to {covered}"));
+            return Some(format!("its snapshot is lost, with all entries up to {covered}"));
         }
         let (first, last) = (self.stored.damaged.first()?, self.stored.damaged.last()?);
         Some(format!("damaged entries: {}, from {first} to {last}", self.stored.damaged.len()))
@@ -97,8 +97,8 @@ impl Survey {
         whole.max_by_key(|found| (found.last(), std::cmp::Reverse(found.node)))
     }
 
-    /// The new cluster that an earlier recovery created, as recorded in the file GIVEN-UP of a surviving data folder. That recovery may be
-    /// unfinished. `None` if no surviving folder has the file.
+    /// Returns the content of the file GIVEN-UP from the first surveyed data folder that has this file, or `None`. An earlier recovery wrote the file
+    /// to record which new cluster replaces the old one. That recovery may be unfinished.
     pub fn mark(&self) -> Option<&GivenUp> {
         self.found().find_map(|found| found.given_up.as_ref())
     }
@@ -125,7 +125,7 @@ fn look(directory: &Path, level_max: Level) -> Result<Found, LogError> {
         return Err(missing("there is no such directory"));
     }
     let disk = RealDisk::open(directory)?;
-    let owner = owner_of(&disk)?.ok_or_else(|| missing("this is no data directory of a node"))?;
+    let owner = owner_of(&disk)?.ok_or_else(|| missing("this is not the data directory of a node"))?;
     let overlay = Overlay::new(disk.clone());
     let dir = DataDir::open(overlay)?;
     let given_up = GivenUp::read(&disk)?;

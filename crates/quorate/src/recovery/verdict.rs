@@ -98,7 +98,8 @@ impl Survey {
         check_voices(&voices)?;
         for survivor in &self.survivors {
             if let Some(why) = survivor.found.as_ref().ok().and_then(super::Found::damage) {
-                let why = format!("{why}: leave it out if what only this node had may be lost");
+                let why =
+                    format!("{why}: leave it out if you accept the loss of writes that only this node had");
                 return Err(Refusal::Unusable { directory: survivor.directory.clone(), why });
             }
         }
@@ -180,7 +181,7 @@ impl fmt::Display for Refusal {
             ),
             Refusal::NoMembers(node) => write!(
                 f,
-                "the data of node {} names no members: it has received nothing yet, so there is nothing in it to be saved",
+                "the data of node {} names no members: it has received nothing yet, so there is nothing to recover",
                 node.get()
             ),
             Refusal::QuorumIsHere { leader, voters } => {
@@ -194,7 +195,7 @@ impl fmt::Display for Refusal {
                 )
             }
             Refusal::NotNamed { cluster } => {
-                write!(f, "the cluster of these folders is {cluster}, and another one was named to be given up")
+                write!(f, "these folders belong to cluster {cluster}, but the id of the cluster to give up is different")
             }
         }
     }
@@ -204,12 +205,12 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Loss::Nothing => f.write_str(
-                "nothing that was acknowledged: the missing voters are no quorum, so each such write is in one of these folders",
+                "nothing that was acknowledged: the missing voters are not a quorum, so each such write is in one of these folders",
             ),
             Loss::Unknowable { missing } => {
-                f.write_str("whatever was acknowledged by")?;
+                f.write_str("any write that was acknowledged by")?;
                 list(f, missing)?;
-                f.write_str(" alone: they are a quorum, and nobody can know whether they had something that is not here")
+                f.write_str(" alone: they are a quorum, so they may have had writes that are not in these folders")
             }
         }
     }

@@ -11,7 +11,7 @@ use quorate::{
 
 use crate::cluster::{BOUND, Cluster, Words, all_met, bounded};
 
-/// R66, T38: a panic in the state machine stops the node, and all waiting callers receive an error.
+/// A panic in the state machine stops the node, and all waiting callers receive an error. Known bugs R66 and T38.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_apply_stops_the_node_with_the_cause_and_no_caller_waits_for_ever() {
     let mut cluster = Cluster::new(1);

@@ -1,7 +1,7 @@
-//! Q07, Q09: an attacker has the identity of a member and sends messages of every kind with boundary values and
-//! random changes.
+//! Tests with an attacker that has stolen the identity of a cluster member. The attacker sends messages of every kind, with boundary values and
+//! random changes. Known bugs Q07 and Q09.
 //!
-//! `QUORATE_HOSTILE_SECONDS` sets the duration (default: 3), and `QUORATE_HOSTILE_SEED` the random seed.
+//! `QUORATE_HOSTILE_SECONDS` sets the duration of the attack (default: 3). `QUORATE_HOSTILE_SEED` sets the random seed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -38,8 +38,8 @@ fn keyed(key: &str, reply_bytes: u64, age: Duration) -> Proposal<u64> {
     Proposal { request_id, age, ..Proposal::new(reply_bytes) }
 }
 
-/// Q02, Q03: a client retries a request whose answer was evicted from the table of idempotency keys. The request must not be applied again. The error
-/// must report an unknown outcome, because "not accepted" would make the client resend the request with a new key.
+/// A client retries a request whose answer was evicted from the table of idempotency keys. The request must not be applied again. The error must
+/// report an unknown outcome, because "not accepted" would make the client resend the request with a new key. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     let cluster = Cluster::new(0);

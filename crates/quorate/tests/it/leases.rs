@@ -1,4 +1,4 @@
-//! Reads by leases on real nodes and real clocks.
+//! Tests of lease-based reads, with real nodes and real clocks.
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;

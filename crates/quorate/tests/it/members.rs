@@ -101,7 +101,8 @@ async fn a_cluster_of_one_grows_to_three_and_shrinks_to_another_one() {
     assert_eq!(refused, Err(last_voter));
 }
 
-/// R43, T23: a node that lost its disk is replaced with a new id. The members refuse the old id, even with an empty folder.
+/// A node has lost its disk and is replaced by a node with a new id. If the old node starts again with an empty data folder, the members refuse it.
+/// Known bugs R43 and T23.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
     let mut cluster = Cluster::new(3);

@@ -122,7 +122,8 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         let first = recover(&old, &into, give_up).expect("no quorum is left");
         take_back(step, &old, &into, &beside);
 
-        // Once an old folder is marked as given up, its node does not start, and no second cluster can be created from it.
+        // A recovery from a lost quorum creates a new cluster, and marks the data folders of the old cluster as given up. A node refuses to start on
+        // a marked folder. A further recovery refuses to create a different cluster from that folder.
         let is_decided = step >= Step::MarkedOne;
         if is_decided {
             let refused =
@@ -153,7 +154,8 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
     }
 }
 
-/// A recovery that crashes before it marks an old folder as given up can be abandoned: the nodes of the old cluster still start.
+/// A recovery from a lost quorum crashes before it has marked any data folder of the old cluster as replaced. The nodes of the old cluster can then
+/// still start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
     let origin = tempfile::tempdir().expect("a folder");

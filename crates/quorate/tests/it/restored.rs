@@ -1,5 +1,4 @@
-//! Q01: a voter starts from an older copy of its data folder, as after the restore of a file system or of a virtual
-//! machine.
+//! A voter starts from an older copy of its data folder, as after the restore of a file system or of a virtual machine. Known bug Q01.
 
 use std::path::Path;
 use std::time::Duration;

@@ -42,8 +42,9 @@ async fn at_level(nodes: &[Node<Words>], level: u64) {
     }
 }
 
-/// T60, R47: `apply` must behave the same on all members during an upgrade. The cluster keeps its feature level, and a downgrade stays possible,
-/// until every member reports a higher level. Then the level rises automatically, and an older binary stops before it applies a newer command.
+/// `apply` must behave the same on all members during an upgrade. The cluster keeps its feature level, and a downgrade stays possible, until every
+/// member reports a higher level. Then the level rises automatically, and an older binary stops before it applies a newer command. Known bugs T60,
+/// R47.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_feature_level_rises_when_every_member_understands_it_and_an_older_binary_stops() {
     let mut cluster = Cluster::new(3);

@@ -36,14 +36,14 @@ fn without_faults_everything_is_answered() {
     assert!(counts["proposals answered"] >= 2_000);
 }
 
-/// R32, R67: lost messages are sent again, and repeated ones change nothing.
+/// Lost messages are sent again, and duplicate messages change nothing. Known bugs R32 and R67.
 #[test]
 fn loss_and_repetition_neither_lose_nor_double_a_proposal() {
     let faults = Faults { loss_percent: 10, repeat_percent: 20, delay_ms_max: 10, ..Faults::none() };
     check(0..6, &faults, 80, &["proposals answered", "reads served"]);
 }
 
-/// R40, R41, T49: isolated leaders lose the leadership while proposals and reads are under way.
+/// Proposals and reads stay linearizable when a leader is isolated and loses its leadership. Known bugs R40, R41 and T49.
 #[test]
 fn a_change_of_leader_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_read() {
     let faults = Faults {
@@ -58,7 +58,7 @@ fn a_change_of_leader_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_rea
     check(100..110, &faults, 80, &["proposals answered", "reads served"]);
 }
 
-/// R42, R65, R69, T55: nodes crash and restart from their disks. Their appliers start from an empty state.
+/// Proposals and reads stay linearizable when nodes crash and restart from their disks, with an empty state machine. Known bugs R42, R65, R69 and T55.
 #[test]
 fn a_restart_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_read() {
     let faults = Faults {
@@ -154,7 +154,7 @@ fn answers(message: &PeerMessage, is_wanted: fn(&ForwardAnswer) -> bool) -> bool
     matches!(message, PeerMessage::ForwardReply { answers } if answers.iter().any(|(_, answer)| is_wanted(answer)))
 }
 
-/// R32: first the message to the leader is lost, then its answer. Each time the proposal is sent again.
+/// A follower forwards a proposal or a read to the leader. If the request or its answer is lost, the follower sends the request again. Known bug R32.
 #[test]
 fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
     for lose in [
@@ -184,8 +184,8 @@ fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
     }
 }
 
-/// R67, T49: a new leader overwrites the uncommitted entries of the old leader. Their proposals are retried with the same request ids, and are
-/// answered before they time out.
+/// A new leader overwrites the uncommitted entries of the old leader. The proposals in these entries are retried with the same request ids, and are
+/// answered before they time out. Known bugs R67 and T49.
 #[test]
 fn proposals_whose_entries_were_replaced_are_made_again() {
     for seed in 0..5 {

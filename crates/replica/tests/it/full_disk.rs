@@ -17,7 +17,7 @@ use quorate_replica::replica::Replica;
 use crate::snapshots::{piece, stored};
 use crate::solo::{ME, PEER, answer, key, propose, raft};
 
-/// One of three voters. The test carries out its writes.
+/// A voter in a cluster of three. It has no real disk: the test decides whether each log write succeeds or finds the disk full.
 struct Node {
     replica: Replica,
     now_us: u64,
@@ -37,7 +37,7 @@ impl Node {
         self.replica.drain()
     }
 
-    /// Receives an entry from its leader, node 2. Returns the number of the write with the entry.
+    /// Sends the test node one entry from the leader (node 2). The test node then requests a disk write for the entry. Returns the `WriteNumber` of that write.
     fn take_entry(&mut self) -> WriteNumber {
         let entry = Entry { id: EntryId::new(1, 2), timestamp_ms: 1, uptime_ms: 0, payload: Payload::Noop };
         let append =
@@ -119,8 +119,8 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
 }
 
-/// A node with a full disk knows the leader's commit index but does not receive the entries. So reads that must see them are refused at once.
-/// Reads of entries on its disk are served.
+/// A node with a full disk cannot store new entries. The node refuses a read at once if the read index is beyond the last entry on its disk.
+/// Otherwise the node serves the read.
 #[test]
 fn a_read_that_must_see_what_a_full_disk_did_not_take_is_refused_at_once() {
     let mut node = Node::new();
@@ -141,7 +141,7 @@ fn a_read_that_must_see_what_a_full_disk_did_not_take_is_refused_at_once() {
     assert_eq!(refused_reads(&effects), []);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Read { ticket: Ticket(2), .. })));
 
-    // Reads without a read index are refused too, because this node knows no leader and will not become one.
+    // Now the node knows no leader, and it cannot become the leader because its disk is full. So it cannot get a read index, and it refuses the read at once.
     let effects = node.turn(vec![
         raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0 }),
         Input::Read { ticket: Ticket(3) },

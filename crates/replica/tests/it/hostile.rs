@@ -1,4 +1,5 @@
-//! Q07: messages that a hostile member may send, other than those of the Raft protocol. Each is reported and changes nothing.
+//! Tests with forged or invalid messages from a hostile peer, such as invalid forwarded commands and forged answers. The node must ignore these
+//! messages. Known bug Q07.
 
 use bytes::Bytes;
 use quorate_core::message::{Envelope, Message};

@@ -106,7 +106,7 @@ fn what_is_no_level_is_refused_and_changes_nothing() {
     assert!(applied.answers.iter().all(|answer| malformed(&answer.outcome)));
 }
 
-/// T60: the applier must stop at a feature level that it does not understand, or members could apply a command differently during an upgrade.
+/// The applier must stop at a feature level that it does not understand, or members could apply a command differently during an upgrade. Known bug T60.
 #[test]
 fn a_binary_that_does_not_understand_the_level_applies_nothing_behind_it() {
     for (newer, understood) in [(level(1, 2), level(2, 1)), (level(2, 1), level(1, 2))] {

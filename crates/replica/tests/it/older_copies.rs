@@ -1,4 +1,4 @@
-//! Q01: how a node reacts when a peer refuses the connection because the peer has seen a newer start of the node.
+//! How a node reacts when a peer refuses the connection because the peer has seen a newer start of the node. Known bug Q01.
 
 use quorate_core::message::{Loss, Message};
 use quorate_core::types::{EntryId, Index, NodeId};

@@ -72,7 +72,7 @@ fn what_was_refused_for_want_of_room_is_sent_again_ever_more_rarely() {
         assert_eq!(solo.forwarded().len(), 1, "twice as many at most");
     }
     assert_eq!(solo.outcomes(), []);
-    // A new leader ends the pause between retries.
+    // When the follower learns of a new leader, it forwards the refused proposal again at once, without the usual pause.
     solo.turn(vec![answer(PEER, ticket, ForwardAnswer::Overloaded)]);
     let heartbeat = heartbeat(0, 1);
     solo.turn(vec![raft(NodeId::new(3), 2, heartbeat)]);

@@ -73,12 +73,12 @@ fn a_proposal_waits_for_a_leader_and_goes_to_it_once_it_is_known() {
     assert_eq!((sent.len(), sent[0].0), (1, PEER));
     solo.turn(vec![answer(PEER, sent[0].1, answered(5))]);
     assert_eq!(solo.outcomes(), [(1, Ok(5))]);
-    // A repeated answer changes nothing.
+    // A second answer from the leader to the same proposal is not passed on to the caller.
     solo.turn(vec![answer(PEER, sent[0].1, answered(6))]);
     assert_eq!(solo.outcomes(), []);
 }
 
-/// R32, R67: each time that the leader refuses a forwarded proposal, the follower sends it again unchanged, with the same request id.
+/// Each time the leader refuses a forwarded proposal, the follower sends the proposal again unchanged, with the same request id. Known bugs R32 and R67.
 #[test]
 fn a_proposal_is_sent_again_as_it_was_until_it_is_answered() {
     let mut solo = Solo::follower(|_| {});

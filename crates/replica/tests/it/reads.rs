@@ -36,7 +36,7 @@ fn the_time_of_a_read_passes_while_the_log_is_idle() {
     assert_eq!(solo.batches.len(), 0, "nothing was appended");
 }
 
-/// R40: a follower ignores a read index that answers an outdated read request, or that comes from a node that it did not ask.
+/// A follower ignores a read index that answers an outdated read request, or that comes from a node that it did not ask. Known bug R40.
 #[test]
 fn only_the_answer_to_an_open_question_serves_a_read() {
     let mut solo = Solo::follower(|_| {});

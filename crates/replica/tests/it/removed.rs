@@ -29,8 +29,8 @@ fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
     replica.drain().into_iter().filter_map(told).collect()
 }
 
-/// Q11: when a node learns that it was removed, it refuses waiting callers and later ones at once. If the removal was never committed and is
-/// taken back, callers wait for a leader again.
+/// When a node learns that it was removed, it refuses waiting callers and later ones at once. If the removal was never committed and is taken back,
+/// callers wait for a leader again. Known bug Q11.
 #[test]
 fn a_removed_node_refuses_its_callers_at_once() {
     let stored = Stored::bootstrap(Membership::of_voters((1..=3).map(NodeId::new)));

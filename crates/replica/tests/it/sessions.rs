@@ -276,7 +276,7 @@ fn the_lowest_reply_goes_when_a_session_keeps_too_many() {
     );
 }
 
-/// Q04: if a client never acknowledges its replies, they are evicted at the byte limits. The replies of other clients are kept.
+/// If a client never acknowledges its replies, they are evicted at the byte limits. The replies of other clients are kept. Known bug Q04.
 #[test]
 fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     let one = 104;
@@ -299,8 +299,8 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(2, 2, 0, 1), Err(ProposeError::Forgotten)),
             (0, Add(2, 4, 0, 1), ok(5)),
-            // The next command exceeds the byte limit of all sessions again. Its own reply is not evicted, although no other session is larger. So
-            // its retry gets the same reply.
+            // The reply to the next command takes the total size of all sessions over the byte limit again. Sessions 2 and 3 then tie as the largest
+            // session, which must lose a reply. The new reply (in session 3) must not be evicted: the retry of the command must still get it.
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(2, 5, 4, 1), ok(8)),
@@ -308,7 +308,8 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     );
 }
 
-/// Q02, planted bug `ForgottenKeyApplied`: if a client retries a request after its stored answer was evicted, the request is not applied again.
+/// If a client retries a request after its stored answer was evicted, the request is not applied again. Known bug Q02; catches the planted bug
+/// `ForgottenKeyApplied`.
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
     let one = 106;
@@ -327,13 +328,14 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // The new key "d" is refused. A request can take `KEY_DELAY_MS` to arrive, so "d" may have been sent first at `start`. A key from
-                // that time ("a") was evicted, so the cluster cannot rule out that "d" was applied and evicted too.
+                // The key "d" is new, but the cluster refuses it as a possible retry of an evicted key. The evicted key "a" was logged at time
+                // `start`. Requests can be delayed by up to `KEY_DELAY_MS`, so "d" may also have been sent at time `start`.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // Key "b", logged at `start + 10`, is now evicted. The unknown key "e" has an age of 5 ms. It is refused while its first attempt may
-                // have been sent at `start + 10` or earlier.
+                // The newest evicted key is now "b", which was logged at `start + 10`. The earliest possible send time of a request is its log time -
+                // its age - `KEY_DELAY_MS`. For the next two requests, this gives `start + 10` (not later than "b": refused) and `start + 11` (later
+                // than "b": accepted).
                 (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
                 (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
                 (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),
@@ -342,7 +344,7 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
     }
 }
 
-/// Q06: the age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may jump by years or stand still.
+/// The age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may jump by years or stand still. Known bug Q06.
 #[test]
 fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
     let year_ms = 365 * 24 * 60 * 60 * 1_000;

@@ -42,8 +42,8 @@ fn taken(solo: &Solo, bytes: u64) -> Input {
     Input::SnapshotTaken { name: SnapshotName { last: solo.applier.applied(), bytes, check: 0 } }
 }
 
-/// R53, T63: only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later. The larger the last snapshot is, the more
-/// the log must grow before the next snapshot.
+/// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later. The larger the last snapshot is, the more the log
+/// must grow before the next snapshot. Known bugs R53, T63.
 #[test]
 fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     let mut solo = Solo::leader(often);
@@ -167,8 +167,8 @@ fn kept(solo: &mut Solo) -> Vec<u64> {
     kept.collect()
 }
 
-/// T26, R51, R52: neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only lost pieces are requested again, and
-/// at most `snapshot_window_len` pieces are in memory. After the installation, the node continues from the snapshot's last index.
+/// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only lost pieces are requested again, and at most
+/// `snapshot_window_len` pieces are in memory. After the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
 #[test]
 fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     let mut solo = Solo::follower(often);

@@ -84,8 +84,8 @@ fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
     assert_eq!(woken, [Index(3)]);
 }
 
-/// Another leader replaces the wake entry and the entries before it, so this node leads again with a shorter log. The timer must still fire, even
-/// though no client appends further entries.
+/// A leader appends some commands and the entry that fires the state machine's timer. A new leader overwrites all these entries. Then the first node
+/// is elected again, now with a shorter log. The timer must still fire, even though no client proposes further commands.
 #[test]
 fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     let mut solo = Solo::leader_of(3, |_| {});

@@ -33,7 +33,7 @@ async fn malformed_json_is_told_with_line_and_column() {
     let twice = "{\"context\":{\"a\":[{\"b\":1,\"b\":2}]}}";
     let huge = "{\"context\":{\"n\":123456789012345678901}}";
     for (bad, words) in
-        [(twice, "context.a[0].b: the key is there twice"), (huge, "context.n: the number fits no")]
+        [(twice, "context.a[0].b: duplicate key"), (huge, "context.n: the number does not fit")]
     {
         let (status, problem) = cluster.post(INSTANCES, bad).await;
         assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{problem}");

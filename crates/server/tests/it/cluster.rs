@@ -143,7 +143,8 @@ async fn without_a_quorum_nothing_is_promised() {
     // Wait until the node knows no leader. Then it forwards no proposal, so a timeout must be reported as "not accepted", not as "unknown".
     while !cluster.get("/v1/cluster?timeout=50ms").await.1["leader"].is_null() {}
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=100ms"), r#"{"event":"start"}"#);
-    // Membership changes and transfers are also answered "not accepted". The answer must not name the dead leader.
+    // Without a leader, proposals, membership changes and leadership transfers must all be reported as "not accepted". The errors must not name a
+    // former leader.
     for ask in [
         ask,
         post("/v1/cluster/members/3?timeout=100ms", "").method("DELETE"),
@@ -160,7 +161,8 @@ async fn without_a_quorum_nothing_is_promised() {
     }
 }
 
-/// R67, R69: an answer must survive the leader that gave it; a retry on another node may not apply the command again.
+/// The leader answers a request and then shuts down. A retry on another node must get the same answer and must not apply the command again. Known
+/// bugs R67 and R69.
 #[tokio::test]
 async fn after_a_leader_is_gone_a_retry_gets_the_answer_that_it_gave() {
     let mut cluster = Cluster::three().await;

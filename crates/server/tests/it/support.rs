@@ -202,7 +202,7 @@ pub(crate) fn put_toml(path: &str, body: &str) -> Ask {
 }
 
 impl Ask {
-    /// Sets the method.
+    /// Sets the HTTP method of the request.
     pub(crate) fn method(mut self, method: &'static str) -> Ask {
         self.method = method;
         self
@@ -214,7 +214,7 @@ impl Ask {
         self
     }
 
-    /// Sets the body.
+    /// Sets the body of the HTTP request.
     pub(crate) fn body(mut self, body: impl Into<Vec<u8>>) -> Ask {
         self.body = Bytes::from(body.into());
         self

@@ -68,8 +68,8 @@ impl Acknowledged {
         {
             heard.now.is_sealed |= *seal != 0;
             if *loss != 0 {
-                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Reset `before` too,
-                // because heartbeats of this turn are checked against it.
+                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Clear both of our copies: the current one
+                // (`now`) and the older one (`before`), which is used to check this turn's heartbeats.
                 (heard.now.last, heard.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }

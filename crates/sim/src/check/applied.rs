@@ -18,7 +18,8 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// When two processes run as `node`, switches this check to the records of the other process.
+    /// Two simulated processes can run with the same id `node`, each with its own applied index. Switches the tracked applied index of `node` from
+    /// one process to the other.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.through.exchange(node);
     }

@@ -28,7 +28,8 @@ struct Held {
 }
 
 impl Budgets {
-    /// When two processes run as `node`, switches this check to the records of the other process.
+    /// Two simulated processes can run with the same id `node`. `Budgets` tracks each process separately. Switches the data that it uses for `node`
+    /// from one process to the other.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.led.exchange(node);
     }
@@ -89,5 +90,5 @@ impl Budgets {
 
 /// The bytes by which a leader may exceed a limit in one turn. They cover its no-op entry, a membership entry and one proposal.
 const OWN_BYTES_MAX: usize = 2 << 10;
-/// The approximate size of a client's command. A budget with fewer free bytes counts as full.
+/// The approximate size of a client's command. The limit on uncommitted or pending bytes counts as reached when a command of this size no longer fits.
 const COMMAND_BYTES: usize = 32;

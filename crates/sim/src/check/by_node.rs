@@ -36,8 +36,8 @@ impl<T> ByNode<T> {
         self.0.get_mut(place(*node))?.take()
     }
 
-    /// Used when two processes run with the same id `node`. The map holds one value for each process, and a look-up of `node` finds only one of them.
-    /// This swaps the two values.
+    /// Swaps the values stored under the keys `node` and `aside(node)`. When two processes run with the same node id, each has its value under one of
+    /// these keys. After the swap, a look-up of `node` finds the value of the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         let (one, other) = (place(node), place(aside(node)));
         self.slot(aside(node));

@@ -21,7 +21,8 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// When two processes run as `node`, switches this check to the records of the other process.
+    /// Two simulated processes can run with the same id `node`. `Commits` tracks each process separately. Switches the data that it uses for `node`
+    /// from one process to the other.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.seen.exchange(node);
         self.refused.exchange(node);
@@ -84,8 +85,10 @@ impl Commits {
                 format!("{node} leads {} and cut its log from {first}", seen.term),
             ));
         }
-        // A leader holds all entries committed in its term or earlier, so it must not make a follower truncate them. `ordered` is
-        // the term of the leader that caused this truncation, or a lower bound if the follower's term changed in this turn.
+        // The leader of term T holds all entries that were committed in terms up to T. So this leader must never make a follower truncate such an entry.
+        //
+        // `ordered` is the term of the leader that caused this truncation. If the follower's term has just changed, the exact term of that leader is
+        // unknown, and `ordered` is a lower bound for it.
         let before = self.seen.get(&node).map_or(Term(0), |before| before.term);
         let ordered = if before == seen.term { seen.term } else { before.max(write.entries[0].id.term) };
         let lost = log[position(first)..].iter().find(|id| {

@@ -40,7 +40,8 @@ impl Damage {
         gives_state || self.lost.keys().next().is_some_and(|first| *first <= last.index)
     }
 
-    /// Removes the damage that a durable write has repaired, truncated or covered by a snapshot.
+    /// Updates the record of damaged data after a write becomes durable. An entry no longer counts as damaged if the write repairs it, truncates it,
+    /// or installs a snapshot that covers it. An installed snapshot also replaces a lost snapshot.
     pub(super) fn on_durable(&mut self, install: Option<EntryId>, repaired: &[EntryId], entries: &[EntryId]) {
         if let Some(last) = install {
             self.lost = self.lost.split_off(&last.index.next());

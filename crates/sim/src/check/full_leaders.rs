@@ -10,12 +10,13 @@ use super::violation::Violation;
 pub(super) struct FullLeaders(ByNode<(Term, u64)>);
 
 impl FullLeaders {
-    /// When two processes run as `node`, switches this check to the records of the other process.
+    /// Two processes can run with the id `node`. Each has its own time as leader with a full disk. This call switches from one process to the other.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.0.exchange(node);
     }
 
-    /// Adds the `ticks` of a turn to the time for which `node` has led with a full disk. `led` is its term if it leads with a full disk now.
+    /// Counts the ticks for which `node` has been leader with a full disk, and fails after more than two election timeouts. `led` is the node's term,
+    /// or `None` if the node is not the leader or its disk has space.
     pub(super) fn on_turn(
         &mut self,
         node: NodeId,

@@ -21,7 +21,7 @@ pub(crate) struct Guests {
 }
 
 impl Guests {
-    /// A check with no recorded replies or states.
+    /// Creates the determinism check for a user's state machine. No replies or states are recorded yet.
     pub(crate) fn new(invitation: Invitation, seed: u64) -> Guests {
         Guests { invitation, first: BTreeMap::new(), restores: Rng::stream(seed, "restored guests") }
     }

@@ -74,10 +74,10 @@ impl Known {
     }
 }
 
-/// One node's log, seen from outside.
+/// The simulator's own record of one node's log. The checks compare the node's behaviour with this record.
 #[derive(Debug, Default)]
 struct Shadow {
-    /// The log with all writes that were asked for.
+    /// The node's log, including the entries that the node has submitted to its disk but that are not durable yet.
     written: Vec<EntryId>,
     /// The synced entries, which must survive a crash.
     durable: Vec<EntryId>,
@@ -141,7 +141,7 @@ impl Logs {
         }
     }
 
-    /// When two processes run as `node`, switches this check to the records of the other process.
+    /// Two processes can run with the id `node`, and each has its own recorded log. This call switches from one process to the other.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.shadows.exchange(node);
     }
@@ -175,9 +175,9 @@ impl Logs {
         }
     }
 
-    /// Returns the logs and hard states that `node` may have acknowledged to peers, but that its current disk may lack. There are two sources:
-    /// - The node's earlier disk, if an older copy has replaced that disk.
-    /// - A second process that runs with the same node id.
+    /// Returns other versions of the log and hard state of `node`. Peers may rely on these versions, although the node's current disk may lack them:
+    /// - The version that the node lost when its disk was replaced by an older copy.
+    /// - The version of a second process that runs with the same node id.
     fn promised(&self, node: NodeId) -> impl Iterator<Item = (&[EntryId], HardState)> {
         let before = self.before_copy.get(&node).map(|lost| (lost.log.as_slice(), lost.hard_state));
         let other = self.shadows.get(&aside(node)).map(|shadow| (shadow.durable.as_slice(), shadow.asked()));
@@ -189,8 +189,9 @@ impl Logs {
         self.promised(node).next().is_some()
     }
 
-    /// Whether the node's durable log is outdated. It is compared with the log from before an older copy replaced the disk, and
-    /// with the log of a second process that runs as the same node.
+    /// Whether the node's durable log is older than one of these logs:
+    /// - The log that the node lost when its disk was replaced by an older copy.
+    /// - The log of a second process that runs with the same node id.
     pub(super) fn is_older_copy(&self, node: NodeId) -> bool {
         self.promised(node).any(|(log, _)| self.durable(node).last() < log.last())
     }
@@ -242,8 +243,8 @@ impl Logs {
         self.known.get(entry.id).is_some_and(|(_, known)| known == fingerprint(entry))
     }
 
-    /// A node asks for a write: each entry must be the same as all earlier entries with its id. If the write installs a snapshot,
-    /// `install` is the whole log after the install.
+    /// Checks and records a log write that a node requests. Entries with the same id must always have the same content. If the write installs a
+    /// snapshot, `install` lists the entry ids of the whole log after the install.
     pub(super) fn on_write(
         &mut self,
         node: NodeId,
@@ -531,7 +532,7 @@ pub(super) fn position(index: Index) -> usize {
     usize::try_from(index.0 - 1).expect("a simulated log fits memory")
 }
 
-/// The last index of a list that begins with index 1.
+/// Returns the log index of the last item in `list`. The first item has log index 1, so an empty slice gives 0.
 pub(super) fn last_index<T>(list: &[T]) -> Index {
     Index(u64::try_from(list.len()).expect("a simulated log fits memory"))
 }

@@ -18,8 +18,10 @@ pub struct LogTime {
     newest_ms: u64,
     /// The timestamp of each log entry, in milliseconds since 1970.
     times: BTreeMap<EntryId, u64>,
-    /// The highest value of `timestamp_ms - uptime_ms / 2` among all entries so far. It is used to check this rule: while timestamps are too far
-    /// ahead of the wall clocks, they may advance at most half as fast as the cluster's uptime. If they advance faster, this value rises.
+    /// The highest value of `timestamp_ms - uptime_ms / 2` among all entries so far.
+    ///
+    /// A new maximum means that the timestamps advance more than half as fast as the cluster's uptime. That is a violation if the new entry's
+    /// timestamp is also too far ahead of the wall clocks.
     start_ms: u64,
     /// The uptime of the first entry of each term.
     elected_ms: BTreeMap<Term, u64>,

@@ -27,7 +27,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// When two processes run as `node`, switches this check to the records of the other process.
+    /// Two processes can run with the id `node`, and each has its own recorded memberships. This call switches from one process to the other.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
     }
@@ -91,7 +91,7 @@ impl Members {
         in_turn.iter().chain(newest).map(AsRef::as_ref)
     }
 
-    /// Checks that a new leader has the votes of a quorum, in a membership that was active on it during the turn.
+    /// Checks that a quorum voted for the new leader `node`. The quorum may be from any membership that the leader used during the current turn.
     pub(super) fn check_election(
         &self,
         node: NodeId,

@@ -52,7 +52,7 @@ use self::versions::Versions;
 
 pub use self::violation::{Seen, Violation, ViolationKind};
 
-/// All checks of a run with their history.
+/// All correctness checks of one simulator run, with the data that they have recorded so far.
 #[derive(Debug, Default)]
 pub struct Checks {
     elections: Elections,
@@ -292,7 +292,7 @@ impl Checks {
         }
     }
 
-    /// Records that write `from` and all later writes of a node are dropped, because its disk is full.
+    /// Records that a node's disk is full and has dropped the pending writes whose number is `from` or higher.
     pub fn on_no_room(&mut self, node: NodeId, from: WriteNumber) {
         if let Some(last) = self.logs.on_no_room(node, from) {
             self.commits.on_install_refused(node, last);

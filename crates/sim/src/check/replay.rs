@@ -17,7 +17,7 @@ use super::violation::Violation;
 use crate::host::Host;
 use crate::rng::{HASH_START, hash_content};
 
-/// The entries of a run, and what the states of the nodes were after some of them.
+/// Records all applied entries of a run, and hashes of the nodes' states at selected log indices. The final check replays the entries and compares the hashes.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// All applied entries, starting at index 1.

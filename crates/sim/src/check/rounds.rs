@@ -22,8 +22,8 @@ struct Answers {
     term: Term,
     /// The newest round that each peer has answered.
     answered: BTreeMap<NodeId, u64>,
-    /// The peers that have reported lost data. The check cannot tell whether the leader counted their heartbeat responses,
-    /// because that depends on the order in which messages arrived.
+    /// The peers that have reported lost data. The leader may or may not have counted their heartbeat responses toward a quorum, depending on the
+    /// order in which messages arrived.
     doubtful: BTreeSet<NodeId>,
     /// The newest heartbeat round that is known to have confirmed earlier reads. Later reads need a newer round.
     used: u64,
@@ -42,7 +42,7 @@ impl Answers {
 }
 
 impl Rounds {
-    /// When two processes run as `node`, switches this check to the records of the other process.
+    /// Two processes can run with the id `node`, and each has its own recorded heartbeat responses. This call switches from one process to the other.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.leaders.exchange(node);
     }

@@ -15,7 +15,7 @@ pub struct Violation {
     pub what: String,
 }
 
-/// Safety or liveness.
+/// Whether a violation found by the simulator breaks a safety rule or a liveness rule.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum ViolationKind {
     /// The cluster did something that it must never do.

@@ -35,7 +35,8 @@ pub enum Action {
     Change(usize, Wish),
 }
 
-/// Subtracts an action from the remaining budgets. Candidacies are counted separately, in `Model::follow`.
+/// Each kind of action may happen only a limited number of times. This function lowers the remaining count in `left` for the kind of `action`.
+/// `Model::follow` counts the elections separately.
 pub(super) fn spend(action: Action, left: &mut Budgets) {
     match action {
         Action::Propose(_) => left.proposals -= 1,

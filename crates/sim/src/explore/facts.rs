@@ -2,7 +2,7 @@
 
 use quorate_core::status::Role;
 
-/// The facts about a node state that the rules of the cluster need.
+/// A summary of one node's state (term, role, log and more). The model checker uses it to check the safety rules.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Facts {
     /// The node's log in memory, as a list id in `Parts`.
@@ -28,7 +28,7 @@ pub struct Facts {
 /// The steps that a node may take next by itself.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) struct May {
-    /// A write may become durable.
+    /// Whether the node has a pending disk write that can become durable in the next step.
     pub(super) persist: bool,
     /// One of the writes under way installs a snapshot, so a crash may happen in the middle of the install.
     pub(super) name_install: bool,

@@ -62,7 +62,7 @@ pub struct Fingerprints {
 /// The result of inserting a fingerprint into the set.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Insert {
-    /// The fingerprint is new and was added.
+    /// The state's fingerprint is new, and was added to the set of visited states.
     New,
     /// The fingerprint was already in the set.
     Known,

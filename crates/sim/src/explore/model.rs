@@ -18,7 +18,7 @@ use crate::explore::world::World;
 pub struct Bounds {
     /// The nodes of the cluster and the behaviour of their messages.
     pub world: World,
-    /// Where the search begins.
+    /// The cluster state from which the model checker starts.
     pub start: Start,
     /// The highest term in which a node may stand for election.
     pub terms: u8,

@@ -62,7 +62,7 @@ impl Outcomes {
     }
 }
 
-/// Translates an action into the position of the affected node and the numeric code of that node's event.
+/// Converts an action of the model checker into an event for one node. Returns that node's index in `state.nodes`, and the event encoded as a number.
 pub(super) fn code(parts: &Parts, state: &State, action: Action) -> (usize, u32) {
     match action {
         Action::Deliver(message) => (parts.address(message).to, DELIVER | u32::from(message)),

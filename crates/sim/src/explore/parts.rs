@@ -160,5 +160,6 @@ fn narrow(number: u32) -> u16 {
 
 /// The estimated heap memory of one node state: its entries in memory, disk, writes and peers.
 const LOCAL_HEAP_BYTES: usize = 2_000;
-/// The maximum number of values in each interning table with 16-bit ids. It is below 2^16, because the limit is checked only between states.
+/// The search stops when an interning table with 16-bit ids has more values than this. The search checks this limit only after it has explored a
+/// state, and one state can add several values. So the limit leaves a margin below 2^16.
 const PARTS_MAX: usize = 60_000;

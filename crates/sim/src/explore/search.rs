@@ -25,7 +25,7 @@ pub struct Limits {
 pub enum Ended {
     /// Every state was seen and all rules held in each.
     Complete,
-    /// The named limit was reached. All rules held in the visited states.
+    /// The search stopped early at a resource limit. The string names the limit, such as "memory". No visited state broke a safety rule.
     Limit(&'static str),
     /// A rule was broken. The actions are the path from the initial state; the last action breaks the rule.
     Broken(Violation, Vec<Action>),
@@ -141,7 +141,7 @@ impl Search {
         ended
     }
 
-    /// The model of the cluster, which resolves the ids in states and actions.
+    /// The model of the cluster. A `State` or `Action` stores node states and messages only as numeric ids; the model maps these ids to the values.
     pub fn model(&mut self) -> &mut Model {
         &mut self.model
     }
@@ -236,8 +236,8 @@ impl Search {
         let mut at = origins.children.len();
         while at > 0 {
             path.push(origins.actions[at - 1]);
-            // Find the parent of state number `at`. States are numbered in the order of discovery, so add up their child counts
-            // until the sum reaches `at`.
+            // Find the parent of state number `at`. States are numbered in the order of discovery, and `children[i]` counts the states discovered
+            // from state `i`. So the parent is the first `i` at which the running total of `children` reaches `at`.
             let mut found = 0;
             at = origins
                 .children

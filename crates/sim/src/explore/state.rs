@@ -72,7 +72,7 @@ pub struct State {
     pub leaders: Vec<u8>,
     /// How often each kind of action may still happen.
     pub left: Budgets,
-    /// The sum of the fingerprints of all parts, derived from the other fields.
+    /// A hash of this state: the sum of the hashes of the values in all other fields.
     pub sum: u64,
 }
 
@@ -125,7 +125,7 @@ impl State {
         self.messages.insert(place, message);
     }
 
-    /// Takes one copy of the message out of flight.
+    /// Removes one copy of `message` from the messages that are in the network.
     pub fn remove(&mut self, message: u16) {
         let place = self.messages.binary_search(&message).expect("only what is in flight arrives");
         self.messages.remove(place);

@@ -20,10 +20,10 @@ use crate::scouts::Scouts;
 /// A condition that could make an isolated leader's lease outlast the promises of its voters.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Trap {
-    /// Before its isolation, the leader is connected only to a minimal quorum, until the lease promises of all other nodes
-    /// expire. The lease then depends on every node of that quorum, even on a node that has leases disabled.
+    /// Before its isolation, the leader can reach only a minimal quorum, until the lease promises of all other nodes expire. The lease then needs a
+    /// promise from every node of that quorum. This tests that the leader does not count a node that has leases disabled.
     BareQuorum,
-    /// The leader's monotonic clock is as slow, and those of the others as fast, as the bound on drift allows.
+    /// The monotonic clocks drift apart at the maximum allowed rate: the leader's clock runs slow, and the other nodes' clocks run fast.
     ClocksApart,
     /// The leader's ticks slow down when it is isolated, so it stays leader for a long time without a quorum.
     SlowTicks,
@@ -101,7 +101,8 @@ impl Ambush {
     ) -> Option<Ambush> {
         let (leader, mut voters) =
             members.values().find_map(|member| Some((member.node(), member.lease()?)))?;
-        // With fewer than three voters, no node can be elected without the leader. A removed leader is not part of any quorum.
+        // This fault isolates the leader and lets the other voters elect a new one, which needs at least three voters. Also skip a leader that is no
+        // longer a voter.
         if voters.len() < 3 || !voters.contains(&leader) {
             return None;
         }
@@ -133,7 +134,8 @@ impl Ambush {
         Some(ambush)
     }
 
-    /// Chooses the complications of this fault (`traps`), and the nodes for the fields `bare`, `successor`, `companion` and `rest`.
+    /// Randomly chooses the extra conditions (`traps`) that accompany the leader's isolation. Also assigns the nodes their parts in this fault, such
+    /// as the target of a leadership transfer.
     fn cast(&mut self, scene: &mut Scene, mut voters: Vec<NodeId>, quorum: usize) {
         let leaves_quorum = voters.len() > quorum;
         for (trap, per_mille, name) in TRAPS {
@@ -215,8 +217,8 @@ impl Ambush {
                 return false;
             }
             if self.has(Trap::Restart) {
-                // Restart one voter, and let it reconnect before the leader is isolated. A restarted node delays voting while it waits for handshakes
-                // with the other voters. Without the leader's handshake, this delay would outlast the lease, and the restart would test nothing.
+                // Restart one voter, to test that it does not vote while the leader's lease is still valid. Let the voter reconnect before the leader
+                // is isolated. Otherwise the voter would wait for the leader's handshake before it votes, and that wait would hide an early vote.
                 self.traps.retain(|trap| *trap != Trap::Restart);
                 members.get_mut(&self.bare[0]).expect("it plays a part").crash(scene, false);
                 scene.after(1, Event::Restart(self.bare[0]));

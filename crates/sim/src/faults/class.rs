@@ -9,7 +9,7 @@ pub enum Class {
     Kill,
     /// A node is down for more than five election timeouts.
     Absence,
-    /// The leader loses its power.
+    /// The leader's machine has a power failure.
     PowerLossOfLeader,
     /// All nodes lose their power at once.
     PowerLossOfAll,

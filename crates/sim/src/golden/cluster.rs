@@ -67,7 +67,7 @@ pub(super) struct Running {
     pub(super) log: Log<SimDisk>,
     /// Writes that wait for the disk.
     waiting: VecDeque<Write>,
-    /// Writes that are written and not synced.
+    /// Writes that the log has executed, but has not synced to disk yet.
     written: Vec<Write>,
     /// The last entry applied.
     pub(super) applied: Applied,

@@ -150,7 +150,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
             "without" => cluster.without_lease = NodeId::checked(value),
             "donation" => config.donation = value == 1,
             "segment-bytes" => cluster.segment_bytes = value,
-            // `priority2=0` is the priority of node 2.
+            // The option name ends with a node id. For example, `priority2=0` gives node 2 the priority 0.
             name if name.starts_with("priority") => {
                 let priority = u8::try_from(value).map_err(|error| error.to_string())?;
                 cluster.priorities.insert(node(&name["priority".len()..])?, priority);
@@ -289,7 +289,7 @@ fn entry_id(word: &str) -> Result<EntryId, String> {
 }
 
 fn number(word: &str) -> Result<u64, String> {
-    word.parse().map_err(|_| format!("{word} is no number"))
+    word.parse().map_err(|_| format!("{word} is not a number"))
 }
 
 /// By how much the monotonic clock of a node moves with each of its ticks.

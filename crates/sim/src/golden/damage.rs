@@ -1,4 +1,5 @@
-//! The commands of golden scripts that damage or replace the disk of a stopped node. The production log detects damage at the restart.
+//! Commands for scripted test scenarios (golden scripts). These commands damage or replace the disk of a stopped node. The production log code
+//! detects the damage when the node restarts.
 
 use quorate_core::types::{EntryId, NodeId};
 use quorate_log::SnapshotFile;

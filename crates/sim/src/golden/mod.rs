@@ -1,39 +1,66 @@
-//! Golden scripts: protocol scenarios as text files, each followed by its expected output. Bare Raft cores run over the real log and
-//! the simulated disk and network. Only the script's commands cause events.
+//! Golden scripts: protocol scenarios as text files, each followed by its expected output. The scripts run Raft cores with the real log, on a
+//! simulated disk and network. Only the script's commands cause events.
 //!
-//! A script is a head comment (the purpose and the source), one command on each line, a line `---`, and the
-//! output. Links are written `1>2`; kinds of messages as in [`wire::kind`].
+//! A script has a head comment (its purpose and source), one command on each line, a line `---`, and the expected output. Below, N and M are node
+//! ids. A LINK such as `1>2` is the direction from node 1 to node 2. A KIND is a message kind from [`wire::kind`], or `any`.
 //!
-//! | command | what it does |
+//! | command | effect |
 //! |---|---|
-//! | `cluster N [leader=K] [election=T] [heartbeat=T] [append-bytes=B] [inflight=C] [window-bytes=B] [drift=P] [without=M] [greeting=T]` | starts N nodes; K is elected; with a bound on clock drift of P percent they have leases, all but M; after a restart they wait for T ticks before they vote |
-//! | `campaign N` / `elect N` | N stands for election; `elect` also delivers until no message is in flight |
-//! | `propose N text` / `burst N COUNT text` / `read N` | a command, COUNT of them with numbers, a linearizable read, at N |
-//! | `join M` | starts node M, which is no member and knows no other node |
-//! | `add N M`, `learner N M`, `promote N M`, `remove N M`, `replace N OLD NEW` | N is asked for this change of the members |
-//! | `transfer N [M]` | N shall hand its leadership over, to M or to a node of its choice |
-//! | `tick N [T]` / `tick all [T]` | time passes at N or everywhere, nothing is delivered |
-//! | `clock N MS` / `clock all MS` | the monotonic clock moves on, and no node gets an input; each tick moves it by 10 ms |
-//! | `run T` | T times: one tick everywhere, then deliver until no message is in flight |
-//! | `deliver [KIND] [LINK]` | messages under way now arrive (of this kind, on this link) |
-//! | `settle` | delivers until no message is in flight |
-//! | `cut N` / `cut N M` / `cut LINK`, `heal` | cuts a node off, a pair, one direction; restores all links |
-//! | `drop`, `hold`, `copy`, `duplicate` `KIND [LINK]` | such messages are lost, kept back, kept back and delivered, delivered twice; `any` is every kind |
-//! | `pass` | ends all `drop`, `hold`, `copy` and `duplicate` rules |
-//! | `lose` | messages under way now are lost |
-//! | `release [reversed]` | messages that were kept back arrive in their order, or the last one first |
-//! | `stall N`, `write N`, `fsync N`, `sync N` | N's disk does nothing by itself; writes the waiting data, syncs it, or both |
-//! | `unstall N` | N's disk works again |
-//! | `fill N`, `room N` | N's disk is full; has free space again |
-//! | `crash N`, `restart N` | N loses its power and all that was not synced; starts again |
-//! | `wall N ahead\|behind SECONDS` | N's wall clock is wrong by so much from now on; 0 sets it right |
-//! | `time N` | tells how far the time of the last entry that N has applied is from the true time |
-//! | `damage N ID`, `damage N snapshot` | the disk of N, which is down, loses the bytes of this entry, or of its newest snapshot |
-//! | `mend N` | the disk of N, which is down, gets the last damaged data back |
-//! | `image N`, `rollback N` | a copy of N's disk is kept; it replaces the disk of N, which is down |
-//! | `outdated N` | a peer tells N that it knows a newer start of it |
-//! | `messages on`, `messages off` | each message that is delivered is shown |
-//! | `expect N WORDS` | fails unless the words are in the status line of N |
+//! | `cluster COUNT [OPTION ...]` | starts COUNT nodes; the next table lists the main options |
+//! | `campaign N` | N starts an election |
+//! | `elect N` | the same as `campaign N`, then `settle` |
+//! | `propose N text` | proposes the command `text` at N |
+//! | `burst N COUNT text` | proposes COUNT numbered commands at N |
+//! | `read N` | starts a linearizable read at N |
+//! | `join M` | starts node M, which is not a member and knows no other node |
+//! | `add N M`, `learner N M`, `promote N M`, `remove N M`, `replace N OLD NEW` | asks N for this membership change |
+//! | `transfer N [M]` | asks N to transfer its leadership to M; without M, N chooses the node |
+//! | `tick N [T]`, `tick all [T]` | runs T ticks of 10 ms (default: one tick); delivers no messages |
+//! | `clock N MS`, `clock all MS` | advances the monotonic clock by MS milliseconds, without a tick |
+//! | `run T` | repeats T times: `tick all`, then `settle` |
+//! | `deliver [KIND] [LINK]` | delivers the matching messages that are in flight now |
+//! | `settle` | delivers messages until none is in flight |
+//! | `cut N` | isolates N |
+//! | `cut N M` | cuts both directions between N and M |
+//! | `cut LINK` | cuts one direction |
+//! | `heal` | restores all links |
+//! | `drop KIND [LINK]` | adds a rule: matching messages are lost |
+//! | `hold KIND [LINK]` | adds a rule: matching messages are held until `release` |
+//! | `copy KIND [LINK]` | adds a rule: matching messages are delivered, and copies are held until `release` |
+//! | `duplicate KIND [LINK]` | adds a rule: matching messages are delivered twice |
+//! | `pass` | removes all `drop`, `hold`, `copy` and `duplicate` rules |
+//! | `lose` | drops all messages that are in flight now |
+//! | `release [reversed]` | releases the held messages, in their original or in reverse order |
+//! | `stall N` | N's disk stops writing and syncing automatically |
+//! | `write N` | N's disk writes the waiting data |
+//! | `fsync N` | N's disk syncs the written data |
+//! | `sync N` | the same as `write N`, then `fsync N` |
+//! | `unstall N` | N's disk writes and syncs automatically again |
+//! | `fill N` | N's disk becomes full |
+//! | `room N` | N's disk has free space again |
+//! | `crash N` | N has a power failure and loses all unsynced data |
+//! | `restart N` | starts N again |
+//! | `wall N ahead\|behind SECONDS` | sets N's wall clock ahead of or behind the true time; 0 corrects the clock |
+//! | `time N` | prints how far the timestamp of N's last applied entry is from the true time |
+//! | `damage N ID` | corrupts the entry ID on N's disk; N must be down |
+//! | `damage N snapshot` | corrupts N's newest snapshot; N must be down |
+//! | `mend N` | undoes the last `damage` of N; N must be down |
+//! | `image N` | saves a copy of N's disk |
+//! | `rollback N` | replaces N's disk with the saved copy; N must be down |
+//! | `outdated N` | tells N that it runs on an older copy of its disk |
+//! | `messages on`, `messages off` | starts or stops printing each delivered message |
+//! | `expect N WORDS` | fails unless N's status line contains WORDS |
+//!
+//! | option of `cluster` | effect |
+//! |---|---|
+//! | `leader=N` | elects N |
+//! | `election=T`, `heartbeat=T` | the election timeout and the heartbeat interval, in ticks |
+//! | `append-bytes=B` | the size limit for the entries in one append message |
+//! | `inflight=C` | the maximum number of unanswered append messages to one peer |
+//! | `window-bytes=B` | the size limit for the entries that a node keeps in memory |
+//! | `drift=P` | enables leases, assuming that clocks drift by at most P percent |
+//! | `without=M` | disables leases on M |
+//! | `greeting=T` | a restarted node waits up to T ticks for its peers before it votes |
 
 mod cluster;
 mod commands;

@@ -1,5 +1,5 @@
-//! The snapshots of a golden script: taken, fetched and installed when the script says so. The state in them is empty; the files, the
-//! log and the protocol use the production code.
+//! Snapshot commands for scripted test scenarios (golden scripts). A node takes, fetches or installs a snapshot only when the script says so. The
+//! snapshots contain no application state. The snapshot files, the log and the protocol use the production code.
 
 use quorate_core::level::Level;
 use quorate_core::ready::Input;

@@ -85,7 +85,8 @@ impl Member {
         self
     }
 
-    /// Moves the connection with `peer` to the process `life`, when two processes run as this node. The process that lost the connection reconnects.
+    /// Called when `peer` accepts a connection from this node. If two processes run with this node's id, only one of them can be connected to `peer`.
+    /// The process identified by `life` gets the connection. If the other process had the connection, it tries to reconnect.
     pub(crate) fn on_accepted(&self, scene: &mut Scene, life: Life, peer: NodeId) {
         let Some(links) = scene.doubles.0.get_mut(&self.node) else { return };
         let is_newer = life.number >= links.newer_from;

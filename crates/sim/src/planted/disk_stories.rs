@@ -147,7 +147,7 @@ fn holds_snapshot(disk: &SimDisk) -> bool {
     newest.is_some_and(|newest| newest.into_reader().read_to_end(&mut state).is_ok())
 }
 
-/// A disk with a log of two batches after its first entry, all of it durable.
+/// Creates a disk with a durable log of three entries. Entries 2 and 3 are each written in a separate batch.
 fn filled() -> SimDisk {
     let disk = SimDisk::new(Rng::new(1));
     let mut log = open(&disk).expect("an empty disk takes a log");

@@ -49,10 +49,11 @@ impl Greeted {
         }
     }
 
-    /// Checks after a turn that the node has noticed the loss of an entry that a heartbeat named.
+    /// Checks after a turn that the node has noticed a lost entry. A heartbeat contains the id of the last entry that the node has acknowledged. If
+    /// the node no longer has that entry, it must mark itself as behind.
     ///
     /// # Errors
-    /// When a leader has named an entry that the node does not hold, and the node does not know that it is behind.
+    /// When the node lacks that entry and has not marked itself as behind.
     pub(super) fn check_noticed(&mut self, scene: &Scene, raft: &Raft) -> Result<(), Violation> {
         self.has_reacted |= raft.is_behind();
         // Skip the check if the term has changed: a newer leader may have truncated the entry.
@@ -79,8 +80,8 @@ impl Greeted {
             return Ok(false);
         }
         let what = || format!("{} votes for {candidate} in {term}: {}", raft.node(), raft.status());
-        // A node that has recovered its lost entries is not blamed for an unsafe vote. Before the data loss, it may have voted in a term higher than
-        // the current leader's term, and it cannot recover that vote.
+        // An unsafe vote despite a peer's warning is allowed once the node has recovered its lost entries. The node may also have lost a vote for a
+        // term above the current leader's term. It cannot recover that vote, so it may unknowingly vote against it.
         let has_caught_up = self.has_reacted && !scene.checks.is_older_copy(raft.node());
         if self.is_told && !has_caught_up {
             let rule = "a node that holds less than it acknowledged does not vote";

@@ -1,6 +1,6 @@
-//! Measures how long a cluster of five is unavailable in partial network partitions. In these three shapes of partition, some
-//! protocols elect no leader or change it all the time (Omni-Paxos, EuroSys 2023). Each run puts the cluster under load, cuts links,
-//! and waits for the first commit of a new entry.
+//! Measures how long a cluster of five nodes is unavailable in a partial network partition. In such partitions, some protocols elect no leader or
+//! change the leader all the time (Omni-Paxos, EuroSys 2023). Each run puts the cluster under load, cuts some links, and waits for the first commit
+//! of a new entry.
 
 use quorate_core::types::NodeId;
 

@@ -4,7 +4,7 @@ use quorate_sim::rng::Rng;
 
 #[test]
 fn split_mix_and_xoshiro_draw_their_published_numbers() {
-    // Computed from the authors' reference programs: SplitMix64 seeded with 0 fills the state, xoshiro256** draws.
+    // The expected values are the first three outputs of the reference implementation of xoshiro256**. Its initial state came from SplitMix64 with seed 0.
     let mut rng = Rng::new(0);
     assert_eq!(
         [rng.next_u64(), rng.next_u64(), rng.next_u64()],

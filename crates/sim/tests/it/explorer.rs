@@ -165,8 +165,8 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
     check_nothing_is_missed(led(3, 2, once(ONE_TRANSFER)));
     check_nothing_is_missed(changing(led(3, 1, ONE_CHANGE), 0, REMOVE));
     check_nothing_is_missed(changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE));
-    // Allow one crash but no election. A removed leader sends `TimeoutNow`, which would start an election. So the search cannot deliver that message,
-    // and it stays in flight.
+    // The next search includes a message that can never be delivered: the `TimeoutNow` of the removed leader. Its delivery would start an election,
+    // but `campaigns: Some(0)` forbids elections.
     let unheard = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
     check_nothing_is_missed(changing(led(3, 2, unheard), 0, REMOVE));
     check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, VOTER));

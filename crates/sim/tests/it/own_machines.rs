@@ -209,8 +209,8 @@ fn one_node_alone_is_held_against_the_log() {
 
 #[test]
 fn what_a_snapshot_leaves_out_is_caught() {
-    // An incomplete snapshot can be detected at three points: at a restart, when a node installs a snapshot, or when the final check restores a state
-    // machine. So any of these rules may be the first to break.
+    // The simulator can detect an incomplete snapshot at a restart, when a node installs a snapshot, or in the final check. The first broken rule
+    // differs between these cases, so the test accepts any rule in the list `rules`.
     let failure = check(Mistake::HalfASnapshot, 11, "");
     let rules = [
         "a restored machine goes on as the one that wrote",

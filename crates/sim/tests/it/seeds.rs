@@ -70,7 +70,8 @@ fn an_ambush_asks_a_leader_with_a_lease_after_another_has_written() {
     assert!(4 * written > begun, "most come to the moment that they aim at: {written} of {begun}");
 }
 
-/// Q07: messages that no correct node sends neither stop a node, nor change committed entries, nor keep the cluster from serving afterwards.
+/// A hostile member sends messages that a correct node would never send. These messages must not stop a node or change committed entries. The cluster
+/// must still serve requests afterwards. Known bug Q07.
 #[test]
 fn a_hostile_member_stops_nobody() {
     let mut sum = quorate_sim::world::Report::default();
@@ -100,8 +101,8 @@ fn a_hostile_member_stops_nobody() {
     assert!(sum.answered_faulty > 100, "the others go on serving: {sum:?}");
 }
 
-/// Q01: nodes restart on older copies of their disks, or a second process starts on such a copy. Power losses and link failures happen too. No
-/// acknowledged write may be lost. If a peer tells a node that its disk is outdated, the node must not vote until it has caught up.
+/// Nodes restart on older copies of their disks, or a second process starts on such a copy. Power losses and link failures happen too. No
+/// acknowledged write may be lost. If a peer tells a node that its disk is outdated, the node must not vote until it has caught up. Known bug Q01.
 #[test]
 fn older_copies_of_disks_lose_nothing() {
     let mut sum = quorate_sim::world::Report::default();

@@ -1,4 +1,4 @@
-//! The binary as it is called: what it prints, what it writes, and its exit codes, on which scripts rely.
+//! Tests of the command line of `quorate-sim`: its output, the files that it writes, and its exit codes. Scripts rely on all three.
 
 use std::fs;
 use std::path::PathBuf;
@@ -43,9 +43,9 @@ fn a_run_ends_with_the_code_of_what_it_broke() {
 fn what_is_no_verb_or_option_is_refused_with_the_usage() {
     for (line, words) in [
         ("", "no verb"),
-        ("dance", "dance is no verb"),
+        ("dance", "dance is not a command"),
         ("run", "--seed S"),
-        ("run --seed 1 --loud", "--loud is no option"),
+        ("run --seed 1 --loud", "--loud is not an option"),
         ("run --seed 1 --nodes 9", "--nodes 9"),
         ("many", "--minutes M"),
         ("many --seeds 1 --minutes 1", "--minutes M"),

@@ -110,9 +110,9 @@ fn what_is_no_handshake_is_named() {
         (b"\x16\x03\x01\x02\x00", HandshakeError::Tls),
         (b"QUORUM", HandshakeError::WrongMagic),
         (&too_long, HandshakeError::TooLarge { len_bytes: 1025, max_bytes: 1024 }),
-        (&extend(&zero_node, &[]), malformed("a node id is out of its bounds")),
+        (&extend(&zero_node, &[]), malformed("a node id is out of range")),
         (&extend(&backward, &[]), malformed("the oldest version is above the newest")),
-        (&followed, malformed("bytes follow before the handshake is answered")),
+        (&followed, malformed("unexpected bytes before the handshake was answered")),
         (&welcome, malformed("an answer instead of the caller's first message")),
     ];
     for (bytes, error) in cases {

@@ -71,7 +71,8 @@ impl Subscriber for Lines {
     fn exit(&self, _: &Id) {}
 }
 
-/// Regression test: a node logged 16 lines a second while its peers connected, refused it, and closed each connection.
+/// A peer connects to a node many times, and closes each connection right after the handshake. The node must not fill its diagnostic log. An earlier
+/// version logged 16 lines a second in this case.
 #[tokio::test]
 async fn a_peer_that_closes_each_connection_at_once_does_not_fill_the_log() {
     let lines = Arc::new(AtomicUsize::new(0));

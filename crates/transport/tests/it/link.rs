@@ -91,7 +91,7 @@ async fn a_node_that_answers_under_another_id_is_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
     let _stream = answer(&listener, identity(3)).await;
-    failed_with(&link, "looked for n2, n3 answers").await;
+    failed_with(&link, "expected n2, but n3 answered").await;
     one.stopped().await;
 }
 
@@ -211,8 +211,7 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
     two.stopped().await;
 }
 
-/// R09, R33: if a node sent to one peer after the other, a slow peer would delay all others. So each link has its own
-/// task and queue.
+/// A peer that hangs must not delay messages to other peers. For this reason, the link to each peer has its own task and queue. Known bugs R09 and R33.
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
     let mut one = Node::new(identity(1), config());
@@ -232,8 +231,8 @@ async fn a_peer_that_hangs_holds_up_no_other() {
     three.stopped().await;
 }
 
-/// R34: a full inbox only delays the events of links and loses none. Waiting for the inbox cannot deadlock, because the reader of the inbox never
-/// waits for a link.
+/// When the inbox is full, a link to a peer must wait to report an event, such as a lost connection. No event may be lost. The wait cannot deadlock,
+/// because the reader of the inbox never waits for a link. Known bug R34.
 #[tokio::test]
 async fn an_event_waits_for_a_full_inbox() {
     let mut one = Node::new(identity(1), config());

@@ -47,7 +47,7 @@ pub struct Object {
     pub number: u64,
 }
 
-/// The data type of an object in a history.
+/// The data type of an object that clients read and write in a linearizability test.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// A number that is written and read; 0 at first.

@@ -3,7 +3,7 @@
 use crate::check::linearizable::history::{Answer, Call, Event, Kind, Phase, Standing};
 use crate::rng::{HASH_START, hash_word};
 
-/// The state of one object.
+/// The state of one register, counter, list or instance in the model that the linearizability checker uses.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum State {
     /// A register or counter.
@@ -64,7 +64,8 @@ impl State {
     }
 }
 
-/// Returns the state `next` if the client's `answer` agrees with the model: the answer is missing, is `Done`, or equals `number`.
+/// Returns `Some(next)` if the answer that a client received agrees with the model. A missing answer and `Done` always agree. A numeric answer must
+/// equal `number`, the result that the model expects.
 fn admit(next: State, answer: Option<&Answer>, number: Option<u64>) -> Option<State> {
     let admitted = match answer {
         None | Some(Answer::Done) => true,

@@ -14,7 +14,7 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Executes a call and returns the most detailed answer possible.
+    /// Executes `call` on `object` and returns the full answer. For example, a read of a list returns all its values, not only its length.
     pub fn perform(&mut self, object: Object, call: Call) -> Answer {
         match object.kind {
             Kind::Register | Kind::Counter => self.perform_number(object, call),

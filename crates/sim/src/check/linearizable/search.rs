@@ -1,10 +1,13 @@
-//! The linearizability checker that trusts only what clients saw: for each object it looks for an order that explains every answer
-//! (Wing and Gong 1993), never trying the same set of operations in the same state twice (Lowe 2017). The problem is hard in the worst
-//! case, so the search has a step limit: the same history gets the same verdict on every machine.
+//! The linearizability checker. It uses only the calls and answers that clients saw. For each object, it searches for an order of the operations that
+//! explains every answer (Wing and Gong 1993). It never tries the same set of operations in the same state twice (Lowe 2017). The search can take
+//! exponential time, so it has a limit. The limit counts steps, not time, so a history gets the same verdict on every computer.
 //!
-//! Several rules keep the search cheap. Objects are checked separately. Operations with an unknown outcome are tried last, and equal
-//! ones only in call order. If an answer shows the value at a list position, or the transition to a revision, no alternative is tried
-//! there. A list never shrinks, so all reads that saw one length are ordered before the next append.
+//! These rules keep the search cheap:
+//! - Each object is checked separately.
+//! - Operations with an unknown outcome are tried last. If several of them have the same kind and arguments, they are tried only in the order of their calls.
+//! - If an answer reveals the value at a list position, no other value is tried at that position.
+//! - If an answer reveals which operation produced a revision of an instance, no other operation is tried for that revision.
+//! - A list never shrinks, so all reads that saw length n are ordered before the append that makes the length n + 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -282,8 +285,8 @@ fn length_seen(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// Collects the value at each list position from the answers to clients. If two answers disagree, either value may be kept,
-/// because the search then fails anyway.
+/// Maps each position of the tested list to the value that the clients' answers show there. If two answers disagree, it does not matter which value
+/// is kept: such a history is not linearizable in either case.
 fn shown_places(answered: &[&Operation]) -> BTreeMap<u64, u64> {
     let mut places = BTreeMap::new();
     let mut longest: &[u64] = &[];
@@ -373,7 +376,7 @@ impl Line {
 /// A doubly linked list of the numbers `0..len`, with a sentinel at each end. A removed number keeps its links, so removals can be
 /// undone in reverse order (Knuth's dancing links).
 struct Links {
-    /// The forward links. The link of number n is at position n + 1; position 0 is the front sentinel.
+    /// For each slot of the linked list, the index of the next slot. Slot 0 is the front sentinel, and slot n + 1 stands for the number n.
     next: Vec<usize>,
     previous: Vec<usize>,
 }

@@ -16,7 +16,7 @@ const TRANSIENT = new Set(["overloaded", "no_leader", "disk_full", "stopping", "
 const quoted = encodeURIComponent;
 const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 const newKey = () => globalThis.crypto.randomUUID();
-// Codes of errors before anything was sent.
+// These error codes mean that the connection failed before the client sent the request.
 const NOT_SENT = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
 
 /** Throws on unknown option names. If a typo such as `revison` were ignored, the proposal would be sent without the revision check. */
@@ -80,7 +80,7 @@ export class Client {
     return answers;
   }
 
-  /** One instance. */
+  /** Fetches the instance `id` of the state machine `machine`. */
   get(machine, id) {
     return this.#call("GET", `/v1/machines/${quoted(machine)}/instances/${quoted(id)}`);
   }
@@ -155,7 +155,8 @@ export class Client {
         }
       } catch (error) {
         if (error instanceof QuorateError) throw error;
-        // Without a position in the change feed, a reconnect silently skips the changes made in the meantime. So in this case, try each endpoint only once.
+        // Until the client has a position in the change feed, it silently misses all changes made while it is disconnected. To keep that gap short,
+        // give up after one attempt at each endpoint.
         if (position === undefined && failures >= this.#endpoints.length) {
           throw new QuorateError("no_answer", `no node gives the feed: ${error.cause?.message ?? error.message}`);
         }

@@ -11,7 +11,7 @@ use crate::fault::NotPermitted;
 /// The folders that are searched for libfaketime, in `faketime/` and in `ARCHITECTURE/faketime/`.
 const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
-/// The wall clocks of some nodes.
+/// Fake wall clocks for the nodes of a test cluster. A test can shift the clock of each node separately.
 pub struct Clocks {
     library: PathBuf,
     /// A folder with one file for each node, which holds the offset of the node's clock from the system clock. libfaketime

@@ -1,5 +1,5 @@
-//! Faults of a process: it is paused, its syncs fail or are slow, its disk seems full. If the machine does not permit a fault, the error says
-//! so. *Knows nothing of* the purpose of the process.
+//! Injects faults into any running process: pauses the process, makes its fsync calls slow or fail, or makes its disk appear full. Returns an error
+//! if the test machine does not permit the fault.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};

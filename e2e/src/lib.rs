@@ -358,10 +358,10 @@ impl Cluster {
         }
     }
 
-    /// The network of namespaces between the nodes.
+    /// The virtual network that connects the nodes. Each node runs in its own Linux network namespace.
     ///
     /// # Errors
-    /// If the cluster was started without it.
+    /// If the cluster was started without a virtual network.
     pub fn net(&self) -> Result<&Net> {
         self.net.as_ref().context("this cluster has no namespaces")
     }
@@ -561,7 +561,7 @@ pub fn cli(endpoints: &str, args: &[&str]) -> Result<Output> {
 /// # Errors
 /// If there are not enough free ports.
 pub fn free_addresses(count: usize) -> Result<Vec<String>> {
-    /// The number of addresses that this process has tried.
+    /// The number of ports that this process has tried to bind in its search for free ports.
     static TRIED: AtomicU32 = AtomicU32::new(0);
     let (host, mut free) = (own_host(), Vec::new());
     while free.len() < count {

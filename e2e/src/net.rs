@@ -24,7 +24,7 @@ const TEST_SECONDS_MAX: u64 = 900;
 pub enum Place {
     /// The test runs inside its own namespaces.
     Inside,
-    /// The caller is outside the namespaces. A child process has run the test inside them, with this output and exit status.
+    /// This process is outside the test's Linux namespaces. A child process has run the test inside them. The value holds the child's output and exit status.
     Outside(Output),
 }
 
@@ -87,7 +87,7 @@ fn let_go_of_disks() -> Result<()> {
         let (source, target) = words.next().zip(words.next()).context("a line of mounts")?;
         let is_disk = source.starts_with("/dev/loop") || source == "quorate-e2e";
         if is_disk && std::path::Path::new(target).starts_with(&temporary) {
-            // The mount may be gone already.
+            // Ignore a failure of `umount`: the disk may already be unmounted.
             let _ = Command::new("umount").args(["-l", target]).stderr(Stdio::null()).status();
         }
     }
@@ -258,7 +258,7 @@ impl Net {
         self.counted(node, "dropped ", ',')
     }
 
-    /// A counter of the router's queue for `node`: the number between `before` and `behind` in the output of `tc`.
+    /// Reads a counter of the router's queue for `node` from the output of `tc`. The arguments `before` and `behind` give the text on each side of the number.
     fn counted(&self, node: usize, before: &str, behind: char) -> Result<u64> {
         let port = format!("p{}", Party::Node(node).number());
         let mut command = Command::new("tc");

@@ -156,7 +156,8 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy that forwards connections to `target`. The wire `there` controls the bytes to `target`, and the wire `back` the bytes from it.
+    /// Starts a proxy that forwards connections to `target`. The argument `there` controls the faults of traffic to `target`. The argument `back`
+    /// does the same for traffic from `target`.
     fn start(target: SocketAddr, there: Arc<Wire>, back: Arc<Wire>) -> io::Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let (address, ended) = (listener.local_addr()?, Arc::new(AtomicBool::new(false)));
@@ -267,7 +268,7 @@ impl Mesh {
         self.wires[node].iter().for_each(|wire| wire.set(rule));
     }
 
-    /// Applies a rule to all bytes that `node` receives.
+    /// Sets how the proxies treat all traffic from other nodes to `node`: they forward, delay, hold or drop it.
     pub fn to(&self, node: usize, rule: Rule) {
         self.wires.iter().for_each(|row| row[node].set(rule));
     }

@@ -121,7 +121,7 @@ fn check_word(text: &str) -> Result<(), &'static str> {
     }
 }
 
-/// The longest name of a principal or a role, and the longest prefix, in bytes.
+/// The maximum length, in bytes, of a principal's name, of a role's name, and of the `PREFIX` in `ROLE:PREFIX`.
 const WORD_BYTES_MAX: usize = 64;
 
 /// The answer to `GET /v1/access`: what the caller may do.

@@ -200,7 +200,7 @@ pub struct SessionOpened {
 pub struct NodeConfig {
     /// The node id.
     pub node: u64,
-    /// All settings.
+    /// All settings of the node.
     pub settings: Vec<SettingValue>,
 }
 

@@ -64,7 +64,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
 pub enum HistoryKind {
     /// The instance was created.
     Created {
-        /// The initial state.
+        /// The initial state of the instance.
         to: String,
     },
     /// A proposal was accepted, and the instance made a transition.

@@ -49,7 +49,7 @@ pub struct HookStatus {
     pub error: Option<String>,
 }
 
-/// Whether a hook gets events.
+/// Whether the cluster delivers events to a webhook.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookState {
@@ -63,7 +63,7 @@ pub enum HookState {
     Compacted,
 }
 
-/// The answer to a change of a hook.
+/// The answer to a request that changes a webhook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HookChanged {
     /// The name of the hook.

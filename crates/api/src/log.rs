@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogLevel {
-    /// A level, or a filter such as `quorate=debug,info`.
+    /// A log level such as `debug`, or a log filter such as `quorate=debug,info`.
     pub level: String,
 }
 

@@ -13,7 +13,7 @@ pub struct Meaning {
 /// The exit codes of the command line. Scripts depend on the numbers.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Exit {
-    /// Success.
+    /// The command succeeded.
     Ok = 0,
     /// An error without an exit code of its own.
     Error = 1,

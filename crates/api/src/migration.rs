@@ -15,15 +15,15 @@ pub struct MigrationPlan {
     pub rows: Vec<MigrationRow>,
 }
 
-/// The instances of an older version in one state.
+/// One row of a migration plan. It counts the instances that have the same old version and the same state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationRow {
-    /// The version that the instances have now.
+    /// The version of the machine's definition that the instances use before the migration.
     pub version: u64,
     /// The state of the instances in the older version.
     pub state: String,
-    /// The state that these instances would have after the migration to the newest version. Absent if the machine's definitions allow no migration
-    /// from their version and state.
+    /// The state that the migration to the newest version would give to the instances in this row. Absent if the machine's definitions allow no
+    /// migration from the old version and state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The number of instances.

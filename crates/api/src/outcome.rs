@@ -244,7 +244,7 @@ impl RejectionCode {
         (RejectionCode::KeyReused, "key_reused", of(409, Exit::Conflict)),
     ];
 
-    /// The name of the code in JSON.
+    /// Returns the name of this rejection code, as it appears in JSON.
     pub const fn as_str(self) -> &'static str {
         let place = self as usize;
         if place < RejectionCode::TABLE.len() { RejectionCode::TABLE[place].1 } else { "other" }

@@ -24,7 +24,7 @@ pub struct Problem {
     /// The position of the error in the request body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
-    /// Every fault of a refused definition.
+    /// All validation errors in a machine definition that the server refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
     /// The failed checks of `/livez` or `/readyz`.
@@ -113,7 +113,7 @@ pub enum ProblemCode {
     SessionUnknown,
     /// An error in the server itself.
     Internal,
-    /// A code that this client does not know.
+    /// An error code that this client does not know.
     #[serde(other)]
     Other,
 }

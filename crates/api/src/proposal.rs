@@ -13,7 +13,8 @@ pub struct Propose {
     /// The target state, as an alternative to `event`. If several events lead to this state, the cluster chooses the first by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// If present, an operator forces the state `to` even if no transition leads there. The value is the reason, which the history keeps.
+    /// If present, the proposal forces the instance into the target state (field `to`), even if no transition leads there. The value is the
+    /// operator's reason, which the history keeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,
     /// Data of the caller, kept in the history.

@@ -14,7 +14,7 @@ pub const PURPOSE: &str = "quorate proposal 1";
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignedText {
-    /// Must be equal to [`PURPOSE`].
+    /// Marks the signed text as a proposal. The value must equal [`PURPOSE`].
     pub purpose: String,
     /// The cluster id, from the answer to `PUT /v1/principals/{name}/key`.
     pub cluster: String,

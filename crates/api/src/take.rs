@@ -44,7 +44,8 @@ pub struct Taken {
     pub machine: String,
     /// The id of the instance.
     pub id: String,
-    /// The transition. The worker can send its revision as `expect.revision` later, to ensure that no other client has moved the instance.
+    /// The transition that the `Take` request caused, with the instance's new revision. A later proposal can send this revision as `expect.revision`,
+    /// to ensure that no other client has changed the instance.
     #[serde(flatten)]
     pub committed: Committed,
     /// The context after the transition.

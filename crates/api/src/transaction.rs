@@ -66,7 +66,7 @@ pub enum TransactionOutcome {
 pub enum StepOutcome {
     /// The step has created an instance.
     Created(Created),
-    /// The step has made a transition.
+    /// This step of the transaction moved an instance through a transition.
     Committed(Committed),
     /// The state ignores the event. The transaction does not fail because of this.
     Ignored(Ignored),

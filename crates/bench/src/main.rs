@@ -30,7 +30,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SWEEP: [usize; 5] = [1, 10, 100, 1000, 4000];
 /// How often each measurement is repeated. The median is reported.
 const ROUNDS: u32 = 3;
-/// The maximum duration of a measurement of the floor (replication without consensus), in seconds.
+/// The maximum duration, in seconds, of one run of the baseline benchmark (replication without consensus).
 const FLOOR_SECONDS_MAX: f64 = 1.0;
 
 #[derive(Parser)]
@@ -113,7 +113,7 @@ struct Load {
     /// For `server`: the number of proposals in each request.
     #[arg(long, value_name = "N")]
     batch: Option<usize>,
-    /// Do not measure the floor (replication without consensus); then no ratio to it is shown.
+    /// Skip the comparison with the baseline benchmark, `floor` (replication without consensus).
     #[arg(long)]
     no_floor: bool,
 }
@@ -163,8 +163,9 @@ fn in_fresh_dir(load: &Load, run: impl FnOnce(&Load, &std::path::Path) -> Result
     result
 }
 
-/// Measures each number of proposals in flight several times, and prints the medians. The floor (replication without
-/// consensus) is measured right before each run, so that other work on the machine affects both equally.
+/// Runs the benchmark several times at each concurrency level (number of proposals in flight), and prints the medians.
+///
+/// The baseline benchmark (replication without consensus) runs right before each run, so that other load on the computer affects both benchmarks equally.
 fn measure(
     load: &Load,
     name: &str,

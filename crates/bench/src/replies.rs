@@ -1,4 +1,4 @@
-//! The cost of stored replies for a snapshot: how long commands wait while the snapshot copies them.
+//! Measures how long commands wait while a snapshot copies the stored replies of client sessions.
 
 use std::path::Path;
 

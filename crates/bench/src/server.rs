@@ -32,7 +32,7 @@ const READY_WITHIN: Duration = Duration::from_secs(30);
 /// A server process; killed when dropped.
 struct Server {
     child: Child,
-    /// A client for this server only.
+    /// A client that connects only to the server process in `child`.
     client: Client,
 }
 

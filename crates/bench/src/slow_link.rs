@@ -12,7 +12,7 @@ use anyhow::Result;
 /// A TCP proxy in front of a node, with an adjustable bandwidth limit.
 pub(crate) struct SlowLink {
     address: String,
-    /// The limit in bytes a second; 0 for none.
+    /// The bandwidth limit in bytes per second; 0 means unlimited.
     bytes_per_s: Arc<AtomicU64>,
 }
 

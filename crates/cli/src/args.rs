@@ -154,7 +154,7 @@ pub(crate) enum Command {
     Machine {
         /// The name of the state machine
         machine: String,
-        /// The version [default: the newest]
+        /// The version of the definition to show [default: the newest]
         #[arg(long, value_name = "N")]
         version: Option<u64>,
     },
@@ -189,7 +189,7 @@ pub(crate) enum Command {
     },
     /// Draw a machine
     Diagram {
-        /// A TOML or JSON file, or a machine of the cluster, which is shown with its numbers of instances
+        /// A definition file (TOML or JSON), or the name of a machine in the cluster. With a name, the diagram also shows the number of instances in each state
         #[arg(value_name = "FILE|MACHINE")]
         source: String,
         /// The format of the picture
@@ -198,7 +198,7 @@ pub(crate) enum Command {
     },
     /// Show an instance
     Get {
-        /// The instance
+        /// The instance to show, given by its machine name and id
         #[arg(value_name = "MACHINE/ID")]
         target: String,
     },
@@ -226,7 +226,7 @@ pub(crate) enum Command {
     },
     /// Show the transitions and rejections of an instance
     History {
-        /// The instance
+        /// Show the history of this instance, given by its machine name and id
         #[arg(value_name = "MACHINE/ID")]
         target: String,
         /// The first revision [default: the oldest]
@@ -362,7 +362,7 @@ pub(crate) struct DevArgs {
 pub(crate) enum CertCommand {
     /// Make the certificate authority that signs all certificates of a cluster
     Init {
-        /// The name in all certificates; nodes refuse certificates of another domain
+        /// The domain name to put in all certificates; nodes refuse certificates of another domain
         #[arg(long, default_value = "quorate", value_name = "NAME")]
         domain: String,
         /// The folder of the certificate authority
@@ -428,7 +428,7 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Refuse new proposals with this key; signatures in histories stay valid
+    /// Revoke the signing key of a user or program. The cluster refuses new proposals signed with that key; signatures in histories stay valid
     Revoke {
         /// The name of the user or program
         name: String,
@@ -493,16 +493,16 @@ pub(crate) struct TopArgs {
 /// Flags of `propose`.
 #[derive(Args, Debug)]
 pub(crate) struct ProposeArgs {
-    /// The instance
+    /// The instance that receives the proposal, given by its machine name and id
     #[arg(value_name = "MACHINE/ID")]
     pub(crate) target: String,
     /// The event to propose
     #[arg(required_unless_present = "to", conflicts_with = "to")]
     pub(crate) event: Option<String>,
-    /// A target state instead of an event
+    /// The state to move the instance to; use this flag instead of naming an event
     #[arg(long, value_name = "STATE")]
     pub(crate) to: Option<String>,
-    /// Set the state --to, whatever the definition says; only operators may do this
+    /// Force the instance into the state given with --to, even if no transition leads there; only operators may do this
     #[arg(long, requires = "to", requires = "reason", conflicts_with_all = ["data", "sign"])]
     pub(crate) force: bool,
     /// The reason for --force, which the history keeps
@@ -591,7 +591,7 @@ pub(crate) struct TakeArgs {
     /// The data of the event: a JSON object
     #[arg(long, value_name = "JSON")]
     pub(crate) data: Option<String>,
-    /// If there is no such instance, wait this long for one, as in 30s
+    /// If no instance is available to take, wait up to this long for one (such as 30s)
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
     #[command(flatten)]
@@ -626,7 +626,7 @@ impl Repetition {
         (key, WriteOptions { request_id, age, actor, ..WriteOptions::default() })
     }
 
-    /// How to repeat a command with an unknown outcome.
+    /// Returns the hint that tells the user how to retry safely when a command's outcome is unknown.
     pub(crate) fn advice(key: &str) -> String {
         format!("repeat the same command with --key {key}, and with --age if you sent it more than 30 s ago")
     }

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for fetching names from the cluster, in order to add a "did you mean" hint to an error message.
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The client and the output of one command.
+/// Holds the cluster client and the output writer that a CLI command uses.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) client: Client,

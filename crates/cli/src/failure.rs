@@ -22,7 +22,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// A failure without advice.
+    /// Creates a failure that has no hint for the user.
     pub(crate) fn new(exit: Exit, what: impl Into<String>) -> Failure {
         Failure { exit, what: what.into(), hint: None }
     }

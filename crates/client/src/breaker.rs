@@ -17,7 +17,7 @@ use std::time::Duration;
 pub struct BreakerPolicy {
     /// The number of failures in a row that opens the breaker. At least 1.
     pub failures_max: u32,
-    /// How long the breaker stays open the first time. The time doubles each time it opens again, until a call succeeds.
+    /// How long the circuit breaker stays open the first time. This duration doubles each time the breaker opens again, until a call succeeds.
     pub open_time_base: Duration,
     /// The maximum time for which the breaker stays open.
     pub open_time_max: Duration,
@@ -95,7 +95,7 @@ impl Breaker {
         true
     }
 
-    /// Records that the endpoint answered, even if with an error, and closes the breaker.
+    /// Closes the circuit breaker, because the endpoint has answered. An error response also counts as an answer.
     pub fn on_success(&mut self) {
         self.state = BreakerState::Closed;
         self.failures_in_a_row = 0;

@@ -42,7 +42,7 @@ pub enum RequestId {
 }
 
 impl RequestId {
-    /// A random key.
+    /// Creates a request id that is a random idempotency key.
     pub fn random() -> RequestId {
         RequestId::Key(format!("{:032x}", random_id()))
     }
@@ -530,7 +530,7 @@ pub(crate) fn status_call() -> Call {
     Call { takes_timeout: false, ..call(Method::GET, "/v1/cluster".to_owned()) }
 }
 
-/// `GET /v1/backup`.
+/// Builds the HTTP request that downloads a backup: `GET /v1/backup`.
 pub(crate) fn backup_call() -> Call {
     Call { takes_timeout: false, ..call(Method::GET, "/v1/backup".to_owned()) }
 }

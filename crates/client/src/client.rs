@@ -135,8 +135,8 @@ impl Client {
         read(call, &self.answer(call).await?)
     }
 
-    /// Sends a membership change or a leadership transfer, preferably to a node that can reach the leader.
-    /// The node is chosen first, because most of these calls cannot be retried safely if the node hangs or is partitioned.
+    /// Requests a membership change or a leadership transfer. Most of these requests cannot be retried safely after a timeout. So before it sends the
+    /// request, the client looks for a node that answers and can reach the leader.
     pub(crate) async fn change<T: DeserializeOwned>(&self, call: &Call) -> Result<T, ClientError> {
         if self.knowledge().endpoints.len() == 1 {
             return self.call(call).await;

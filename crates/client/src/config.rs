@@ -43,7 +43,7 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
-    /// The default settings with these endpoints.
+    /// Creates a client configuration with the given `endpoints` and the defaults for all other settings.
     pub fn new(endpoints: Vec<Endpoint>) -> ClientConfig {
         ClientConfig {
             endpoints,

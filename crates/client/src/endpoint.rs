@@ -100,7 +100,7 @@ impl fmt::Display for Endpoint {
 #[derive(Debug)]
 pub struct Endpoints {
     all: Vec<(Endpoint, Breaker)>,
-    /// The position of the endpoint that gets the next call.
+    /// The endpoint that gets the next call, as an index into `all`.
     preferred: Option<usize>,
     /// The position of the next endpoint in round-robin order.
     next: usize,

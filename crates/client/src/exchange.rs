@@ -185,7 +185,8 @@ impl RawAnswer {
     }
 }
 
-/// Whether a retry may help. False for unknown error codes. Also false if the call was applied, because a failed retry would hide that fact.
+/// Whether a retry may help after this error. False for unknown error codes. Also false if the error says that the call was applied: a retry could
+/// fail with another error, and the caller would not learn that the call was applied.
 pub(crate) fn is_transient(problem: &Problem) -> bool {
     problem.fate != Fate::Applied
         && matches!(

@@ -16,9 +16,9 @@ type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;
 /// The attempts of one call that still wait for an answer. Dropping this value cancels them.
 #[derive(Default)]
 pub(crate) struct InFlight<'a> {
-    /// The open attempts, oldest first, each with the index of its endpoint in the endpoint list.
+    /// The HTTP requests that still wait for an answer, oldest first. Each is paired with the index of its endpoint in the endpoint list.
     attempts: Vec<(usize, Attempt<'a>)>,
-    /// How many of the open attempts began before the attempt that ended last.
+    /// The number of HTTP requests in `attempts` that are older than the most recently finished request.
     overtaken_len: usize,
 }
 
@@ -27,7 +27,7 @@ impl<'a> InFlight<'a> {
         self.attempts.is_empty()
     }
 
-    /// Adds an attempt at the endpoint with this position.
+    /// Adds an HTTP request to the pending requests of this call. `position` is the index of the request's endpoint in the endpoint list.
     pub(crate) fn push(&mut self, position: usize, attempt: impl Future<Output = Ended> + Send + 'a) {
         self.attempts.push((position, Box::pin(attempt)));
     }

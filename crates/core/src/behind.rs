@@ -44,8 +44,9 @@ impl Raft {
         }
     }
 
-    /// Handles a peer that has accepted this node's connection, and so knows no newer start of this node. Once all other voters have
-    /// accepted the connection, this node stops waiting and may vote.
+    /// Records that the peer `by` has accepted this node's connection. A peer refuses the connection if it detects that this node's data folder is an
+    /// older copy. For this reason, a newly started node waits before it votes. The wait ends early once all other voters have accepted the
+    /// connection.
     pub(crate) fn on_accepted(&mut self, by: NodeId) {
         let voters = self.other_voters();
         if let Some(greeting) = &mut self.greeting
@@ -171,7 +172,8 @@ impl Raft {
         self.greeting = Some(Greeting { left_ticks, accepted_by: BTreeSet::new() });
     }
 
-    /// Handles the loss number in a peer's response to heartbeat `round`: above 0 if the peer has lost acknowledged entries, else 0.
+    /// Handles the data loss report in a peer's response to heartbeat `round`. If the peer has lost acknowledged entries, `number` is a random id of
+    /// that loss. Otherwise `number` is 0.
     pub(crate) fn on_loss_told(&mut self, from: NodeId, round: u64, number: u64) {
         let last = self.log.last;
         let Some(progress) = self.role.peer_mut(from) else { return };

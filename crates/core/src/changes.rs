@@ -158,7 +158,8 @@ impl Raft {
             self.out.ended.push((ticket, ClusterEnd::Done { node }));
         }
         if !membership.is_voter(self.config.node) {
-            // The membership without this leader is committed (thesis 4.2.2). The leader hands over, and steps down in any case.
+            // The committed membership no longer has this leader as a voter (thesis 4.2.2). The leader tries to transfer the leadership, and steps
+            // down even if the transfer fails.
             match self.transfer_target(None) {
                 Ok(to) => self.prepare_transfer(Transfer::new(None, to, false)),
                 Err(ClusterRefusal::TransferUnderWay { .. }) => {}

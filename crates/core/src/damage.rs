@@ -64,7 +64,7 @@ impl Damage {
         self.through(|_| true)
     }
 
-    /// The highest index that log damage allows this node to acknowledge: the index before the first entry whose bytes are still missing.
+    /// The index before the first damaged entry whose bytes are still missing. This node must not acknowledge entries after this index.
     pub(crate) fn at_hand_through(&self) -> Index {
         self.through(|cure| *cure == Cure::Missing)
     }
@@ -108,8 +108,8 @@ impl Damage {
         self.holes.get(from).is_some_and(|hole| hole.id.index < high)
     }
 
-    /// Takes the bytes of a damaged entry, if its exact id is still missing. The index alone is not enough, because another term may have
-    /// another entry there. Returns whether the bytes were taken.
+    /// Accepts `entry` as the replacement for a damaged entry, and returns true. Returns false if no damaged entry with the same index and term needs
+    /// a replacement. The term must match because another term may have a different entry at that index.
     pub(crate) fn cure(&mut self, entry: &Entry) -> bool {
         let Ok(place) = self.holes.binary_search_by_key(&entry.id.index, |hole| hole.id.index) else {
             return false;
@@ -127,7 +127,7 @@ impl Damage {
         self.holes.iter().any(|hole| matches!(hole.cure, Cure::Came(_)))
     }
 
-    /// Returns the replacements for damaged entries that peers have sent, in log order, and assigns them to write `number`.
+    /// Returns the entries that peers have sent to replace damaged entries, in log order. Marks them as part of the disk write with the given `number`.
     pub(crate) fn begin_write(&mut self, number: WriteNumber) -> Vec<Entry> {
         let mut repaired = Vec::new();
         for hole in &mut self.holes {
@@ -149,7 +149,7 @@ impl Damage {
         self.holes.truncate(self.holes.partition_point(|hole| hole.id.index < from));
     }
 
-    /// Forgets the damage up to index `last`, because a snapshot now covers those entries.
+    /// Stops tracking the damaged entries up to index `last`, because a snapshot now covers them.
     pub(crate) fn cover(&mut self, last: Index) {
         self.holes.drain(..self.holes.partition_point(|hole| hole.id.index <= last));
         self.state_lost = false;

@@ -30,8 +30,8 @@ impl Raft {
             return self.on_leader_tick(elapsed);
         }
         self.election_elapsed_ticks = self.election_elapsed_ticks.saturating_add(elapsed);
-        // A lease promise not to vote is measured by the monotonic clock, so it may outlast the election timer. Then the election is
-        // postponed, and the node checks again at each tick.
+        // With leases, this node may have promised the leader not to vote. The promise can outlast the election timer, because it is measured by the
+        // monotonic clock and not in ticks. In that case the node postpones the election and checks again at each tick.
         if self.election_elapsed_ticks >= self.election_due_ticks
             && !self.withholds_vote(self.hard_state.term.next(), Ground::Silence)
         {
@@ -213,7 +213,7 @@ impl Raft {
         let stands = matches!(self.role, RoleState::Candidate(_));
         let membership = self.membership();
         let (RoleState::PreCandidate(role) | RoleState::Candidate(role)) = &mut self.role else { return };
-        // A granted vote overrides a refusal of the same voter: this candidate may have received its missing entries since the refusal.
+        // A granted vote overrides an earlier refusal from the same voter, because the candidate's log may have caught up since the refusal.
         *role.votes.entry(from).or_insert(granted) |= granted;
         match quorum::poll_result(&membership, |node| role.votes.get(&node).copied()) {
             PollResult::Won if stands => self.become_leader(),

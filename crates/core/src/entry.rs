@@ -71,7 +71,7 @@ impl HardState {
         [self.term.0, self.vote.map_or(0, NodeId::get) | if self.behind { BEHIND } else { 0 }]
     }
 
-    /// Decodes a hard state from the term and the vote that `numbers` returns. `None` if either is out of range.
+    /// Decodes a hard state that `HardState::numbers` has encoded. Returns `None` if the term or the vote is out of range.
     pub fn of_numbers([term, vote]: [u64; 2]) -> Option<HardState> {
         let node = vote & !BEHIND;
         let vote_is_sound = node == 0 || NodeId::checked(node).is_some();

@@ -18,7 +18,8 @@ impl Raft {
         let Fitness { disk, rest, handover, passed: _ } = &mut self.fitness;
         disk.on_tick(elapsed, busy, timeout);
         handover.on_tick(elapsed);
-        // The backoff of a node that stepped down as unfit does not count down while its disk is still slow.
+        // A leader that steps down because of a slow disk avoids the leadership for a while. The timer for this period (`rest`) is paused while the
+        // disk is still slow.
         if !rest.lasts() || disk.write_ticks(busy) < slow_ticks {
             rest.on_tick(elapsed);
         }
@@ -39,7 +40,8 @@ impl Raft {
             priority: self.config.priority,
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
             rests: self.fitness.rest.lasts(),
-            // `full` means that the node cannot help to commit new entries. This is also true of a node that has lost data, until it recovers.
+            // The `full` flag tells the leader that this node cannot help to commit new entries. So the flag is also set while the node recovers from
+            // a data loss.
             full: self.takes_nothing() || !self.log.damage.is_none() || self.is_behind(),
             may_vote: !self.holds_votes_after_start() && self.may_stand(),
         }
@@ -50,8 +52,8 @@ impl Raft {
         self.fitness.disk.write_ticks(self.log.writes_under_way() > 0)
     }
 
-    /// Whether this node skips this election timeout, so that fitter nodes can campaign first. It skips only a few timeouts, because
-    /// perhaps no other node can win.
+    /// Whether this node starts no election at this election timeout, so that a node that would be a better leader can go first. The node holds back
+    /// only a few times, because it may be the only node that can win.
     pub(crate) fn lets_others_stand(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
         let unfit = self.fitness.rest.lasts()
@@ -65,5 +67,6 @@ impl Raft {
     }
 }
 
-/// A node that should not lead skips at most this many election timeouts before it stands for election.
+/// A node avoids the leadership if it has priority 0 or recently failed as the leader. After it has ignored this many election timeouts, it starts an
+/// election anyway.
 const PASSED_TIMEOUTS_MAX: u64 = 2;

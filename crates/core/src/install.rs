@@ -81,7 +81,7 @@ impl Raft {
     /// The log no longer holds the entries up to `base`. Peers that need them get the snapshot.
     pub(crate) fn on_compacted(&mut self, base: EntryId) {
         if base.index <= self.log.base.index {
-            // The report is outdated: an installed snapshot has already moved the start of the log to `base` or beyond.
+            // Nothing to do: an installed snapshot has already moved the start of the log to `base` or beyond.
             return;
         }
         assert!(base.index <= self.snapshot.index, "a snapshot covers the entries that the log removes");

@@ -17,7 +17,7 @@ use crate::types::{EntryId, Index, NodeId};
 impl Raft {
     /// Appends a command to the log, or refuses it without any effect.
     pub(crate) fn on_propose(&mut self, ticket: u64, command: Bytes, timestamp_ms: u64) {
-        // If no entry is uncommitted, a command is accepted even if it exceeds the budget: otherwise it could never be accepted.
+        // If all entries are committed, `uncommitted_bytes_max` does not apply. Otherwise a command larger than that limit could never be accepted.
         let uncommitted_bytes = self.log.uncommitted_bytes();
         let over_budget = uncommitted_bytes > 0
             && uncommitted_bytes.saturating_add(command.len()) > self.config.uncommitted_bytes_max
@@ -45,7 +45,8 @@ impl Raft {
         self.log.uncommitted_bytes()
     }
 
-    /// The unacknowledged bytes of entries sent to a peer, for the peer with the most; 0 if this node does not lead. Limited by `inflight_bytes_max`.
+    /// The largest number of entry bytes in flight (sent but not acknowledged) to any one peer. Limited by `inflight_bytes_max`. 0 if this node is
+    /// not the leader.
     pub fn inflight_bytes(&self) -> usize {
         let RoleState::Leader(leader) = &self.role else { return 0 };
         leader.peers.values().map(|peer| peer.inflight().1).max().unwrap_or(0)

@@ -1,17 +1,16 @@
-//! Leases for reads (thesis 6.4.1): a leader that knows that no other node can have been elected answers reads without a heartbeat round.
+//! Leases for reads (thesis 6.4.1). While a leader knows that no other node can have been elected, it answers reads without a heartbeat round.
 //!
-//! A node that hears a heartbeat promises to vote for no other node, itself included, for a while by its own clock, and says so in its
-//! answer. The leader counts from the moment at which it *sent* the round: the peer heard the heartbeat later, so its promise ends later.
-//! While the promises of a quorum last, no candidate can win, so the leader knows the newest commit index.
+//! In its response to a heartbeat, a follower promises not to vote or campaign for a fixed time, measured by its own clock. The leader measures that
+//! time from the moment at which it *sent* the heartbeat. The follower received the heartbeat later, so the promise really ends later. While the
+//! promises of a quorum last, no candidate can win, so the leader knows the newest commit index.
 //!
-//! Three rules are needed for this, and each has been forgotten in some implementation:
-//! - Clocks run at different speeds, so the leader counts with the shortest time that a promise can last on the fastest clock.
-//! - A promise outlives the process that gave it: after a start a node gives no votes for as long as a promise can last.
-//! - A leader that asks a peer to take over releases the voters from their promises. All promises up to that message are void, and only
-//!   newer rounds count.
+//! Leases are safe only with three more rules:
+//! - Clocks run at different speeds. The leader assumes that the follower's clock runs as fast as allowed, and shortens the lease accordingly.
+//! - A node forgets its promises when it restarts. So after a start, it does not vote for the full length of a promise.
+//! - A leader that asks a peer to take over releases the voters from their promises. After that, only promises for later heartbeat rounds count.
 //!
-//! The time comes from [`crate::ready::Input::Clock`], read before the inputs of the turn are processed. If the process stands still
-//! afterwards, the conclusion still holds for that moment: the read arrived before it, and its answer leaves after it.
+//! The leader checks its lease against the time in [`crate::ready::Input::Clock`]. This time is taken after a read request arrives and before the
+//! answer leaves. So the read is linearizable even if the process is suspended after the check.
 
 use crate::message::Ground;
 use crate::planted::{self, Bug};
@@ -55,7 +54,7 @@ impl Raft {
         promise_us
     }
 
-    /// Whether this node gives no votes because it started a short time ago: it may have promised its vote to a leader before it stopped.
+    /// Whether this node must not vote because it has just started. Before the restart, it may have promised a leader not to vote for a while.
     pub(crate) fn holds_votes_after_start(&self) -> bool {
         if self.config.lease.is_none() || planted::is(Bug::RestartedFollowerVotes) {
             return false;
@@ -75,8 +74,8 @@ impl Raft {
         let promised = self.promised.leader;
         let is_void = match ground {
             Ground::Silence | Ground::Operator => false,
-            // The previous leader asked for this election, which cancels the lease promises given to it up to heartbeat `round`. Promises to even
-            // older leaders are void too, because those leaders have been replaced.
+            // The previous leader asked for this election. This cancels the lease promises that this node gave to that leader in heartbeat rounds up
+            // to `round`. It also cancels all promises to leaders of earlier terms.
             Ground::Leader { round } => {
                 let round = if planted::is(Bug::OldWordFreesVoters) { u64::MAX } else { round };
                 (promised.term, promised.round) <= (Term(term.0.saturating_sub(1)), round)

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-/// A feature level: the versions of the rules for applying entries. The engine and the state machine have one each, because an application
-/// may change its state machine without taking a new engine, and the other way round.
+/// A feature level: the version of the rules for applying entries. It consists of two numbers, one for Quorate itself (the engine) and one for the
+/// application's state machine. An application can upgrade either part without the other.
 #[derive(Copy, Clone, PartialEq, Eq, Default, Hash, Debug)]
 pub struct Level {
     /// The version of the engine's own rules: sessions, keys, timers, and the form of snapshots.
@@ -36,7 +36,7 @@ impl Level {
         Level { engine: self.engine.max(other.engine), machine: self.machine.max(other.machine) }
     }
 
-    /// The field-by-field minimum of two feature levels.
+    /// Combines two feature levels: takes the lower `engine` version and the lower `machine` version.
     #[must_use]
     pub fn or_lower(self, other: Level) -> Level {
         Level { engine: self.engine.min(other.engine), machine: self.machine.min(other.machine) }
@@ -47,7 +47,7 @@ impl Level {
         (u32::from(self.engine) | u32::from(self.machine) << 16).to_le_bytes()
     }
 
-    /// Decodes a level that `to_bytes` has encoded.
+    /// Decodes a feature level that `to_bytes` has encoded.
     pub fn from_bytes([a, b, c, d]: [u8; 4]) -> Level {
         Level { engine: u16::from_le_bytes([a, b]), machine: u16::from_le_bytes([c, d]) }
     }

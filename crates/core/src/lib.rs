@@ -91,7 +91,7 @@ pub mod stored;
 
 pub mod status;
 
-// What a node remembers: its log, the state of its role, and the rest.
+// The modules from `log` to `state` define the in-memory state of a node.
 mod log;
 
 mod damage;

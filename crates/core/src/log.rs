@@ -1,5 +1,5 @@
-//! The log as the protocol sees it (thesis 3.3, 3.5): the newest entries in memory, the term of every entry, and the persisted index. This
-//! file does not access the disk. It counts the writes that were handed out and learns which of them are durable.
+//! The in-memory view of the Raft log (thesis 3.3, 3.5): the newest entries, the term of every entry, and the persisted index. This module does not
+//! access the disk. It only tracks which disk writes the node has requested, and which of them are durable.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -35,7 +35,7 @@ pub(crate) struct Log {
     committed_bytes: usize,
     /// Above this size the window drops entries that are persisted and applied.
     window_bytes_max: usize,
-    /// All entries up to this index are on disk and equal to this log, except damaged ones. Invariant: at most `last`.
+    /// Up to this index, the disk holds the current version of every entry, except for damaged entries. Invariant: at most `last`.
     persisted: Index,
     /// The first entry that has not been part of a write. Invariant: at most one past `last`.
     pub(crate) unwritten: Index,
@@ -48,7 +48,8 @@ pub(crate) struct Log {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Writes(pub(crate) VecDeque<WriteUnderWay>);
 
-/// Hashes nothing on purpose. The simulator's state explorer identifies states by their hash, and compares pending writes separately.
+/// Pending writes are deliberately left out of the hash. The simulator's state explorer identifies states by their hash, and compares pending writes
+/// separately.
 impl Hash for Writes {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -282,7 +283,8 @@ impl Log {
         let first = base.index.next();
         let runs = self.term_starts.partition_point(|start| start.index <= first);
         if first <= self.last.index {
-            // The first remaining run of equal terms must start at the first entry after the new base.
+            // `term_starts` holds the first entry of each term. Drop the terms that are fully compacted, and let the oldest remaining term start
+            // right after the new base.
             let term = self.term_starts[runs - 1].term;
             self.term_starts.drain(..runs - 1);
             self.term_starts[0] = EntryId { term, index: first };

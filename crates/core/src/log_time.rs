@@ -43,7 +43,7 @@ impl Raft {
         // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
         // timestamps and timers would stop for an hour.
         //
-        // The code computes `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are 1 ms apart.
+        // The two uptimes are halved before the subtraction. Halving their difference would always give 0 for entries that are 1 ms apart.
         let slow = before.saturating_add(self.uptime_ms() / 2 - self.log.last_uptime_ms / 2);
         if reached == 0 {
             return slow;
@@ -118,8 +118,9 @@ impl Raft {
             peer.clock = None;
             return;
         }
-        // Measure clock skew only from a recent response. Its age is at most the time since the last periodic heartbeat (`asked_ms`). The age is
-        // unknown if the response is for an earlier round, or if this node's clock has jumped back.
+        // An old response would give a wrong clock skew, so measure the skew only from a recent response. The age of the response is estimated as the
+        // time since the last periodic heartbeat (`asked_ms`). A response does not count as recent if it answers an earlier heartbeat, or if this
+        // node's clock has jumped back.
         let (asked, asked_ms) = leader.clocks.asked;
         let age_ms = (asked > 0 && round >= asked).then(|| own_ms.checked_sub(asked_ms)).flatten();
         let is_fresh = age_ms.is_some_and(|age_ms| age_ms <= bound / 2);
@@ -153,7 +154,8 @@ impl Raft {
         let clocks = &mut self.role.lead_mut().clocks;
         let by_ms = difference(wall_ms, clocks.reached_ms);
         let was_off = clocks.off.remove(&node);
-        // Hysteresis: a wrong clock must return to within half the bound, so that a clock near the bound is not reported again and again.
+        // Hysteresis: a wrong clock counts as correct again only when its skew falls to half of `clock_skew_max_ms`. Otherwise a clock near the limit
+        // would be reported again and again.
         let limit = if was_off { bound / 2 } else { bound };
         let is_off = clocks.reached_ms > 0 && by_ms.unsigned_abs() > limit;
         clocks.off.extend(is_off.then_some(node));

@@ -1,8 +1,9 @@
-//! Which memberships are valid, and which change leads from one to the next, as pure functions (thesis chapter 4).
+//! Pure functions that validate a membership and apply changes to it (thesis chapter 4).
 //!
-//! Voters change by joint consensus only (4.3), one or many at a time: first a membership of two voter sets that must both agree, then the
-//! new set alone. Learners never count, so they are added and removed in one step. Each new id is higher than all earlier ones, so one
-//! number is enough to know which ids have been used.
+//! Voters change only by joint consensus (thesis 4.3). The cluster first moves to a joint membership, in which the old and the new voters must both
+//! agree. Then it moves to the new voters alone. Learners never count in a quorum, so they are added and removed in one step.
+//!
+//! Node ids are never reused: a new node gets an id that is higher than all earlier ids.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::entry::Membership;
 use crate::level::Level;
 use crate::types::{NODE_ID_MAX, NodeId};
 
-/// A change that an operator can request.
+/// A membership change that an operator can request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Change {
     /// Adds a node, which receives the log.
@@ -54,7 +55,7 @@ pub enum ClusterRefusal {
     IdUsed {
         /// The refused node id.
         node: NodeId,
-        /// The lowest free id.
+        /// The lowest node id that a new node can get.
         next: NodeId,
     },
     /// The node is already a member, with another address.
@@ -81,7 +82,7 @@ pub enum ClusterRefusal {
     LevelTooLow {
         /// The feature level of the cluster.
         level: Level,
-        /// The highest level that the new node understands.
+        /// The highest feature level that the new node understands.
         level_max: Level,
     },
     /// The requested leader is not a voter.
@@ -177,7 +178,7 @@ impl Membership {
         !self.voters_outgoing.is_empty()
     }
 
-    /// The highest id that has been used.
+    /// The highest node id that the cluster has used so far.
     pub fn id_last(&self) -> u64 {
         self.members().last().map_or(0, |node| node.get()).max(self.id_given)
     }
@@ -215,7 +216,7 @@ impl Membership {
         promote: bool,
         replaces: Option<NodeId>,
     ) -> Result<Option<Membership>, ClusterRefusal> {
-        // Node ids only rise. The step is limited, so that one mistyped, huge id cannot use up all remaining ids.
+        // A new node id must be higher than all earlier ids, but by at most `ID_STEP_MAX`. Otherwise one mistyped, huge id could use up all remaining ids.
         let Some(lowest) = NodeId::checked(self.id_last() + 1) else { return Err(ClusterRefusal::IdInvalid) };
         let node = node.unwrap_or(lowest);
         if node.get() > self.id_last().saturating_add(ID_STEP_MAX) {

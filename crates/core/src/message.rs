@@ -22,7 +22,7 @@ pub struct Envelope {
 pub struct Standing {
     /// The priority of the peer, see [`crate::config::Config::priority`].
     pub priority: u8,
-    /// How many ticks the peer's disk needs for a write, the write under way included.
+    /// The write latency of the peer's disk, in ticks: the mean of recent writes. If the current write has already taken longer, this is its duration so far.
     pub disk_ticks: u32,
     /// Whether the peer recently gave up the leadership because its disk was too slow or its entries did not reach the followers.
     pub rests: bool,
@@ -140,7 +140,8 @@ pub enum Message {
     },
     /// Peer to leader: the answer to a `Heartbeat`. It does not wait for a disk write, unless the peer is behind.
     HeartbeatResponse {
-        /// The number of the answered round; 0 if the heartbeat was of an older term than the answer.
+        /// The round number of the heartbeat that the peer answers. 0 if this response confirms no heartbeat, for example because the heartbeat had
+        /// an outdated term.
         round: u64,
         /// The peer's report on whether it could take over the leadership, including its priority and its disk speed.
         standing: Standing,

@@ -22,7 +22,7 @@ pub enum Bug {
     ReadWithoutRound,
     /// Planted bug: a read sees the leader's raw wall clock as the current time, instead of the timestamp that a new entry would get.
     ReadShowsOwnClock,
-    /// Planted bug: while the voters change, reads do not wait for the answers of the old ones.
+    /// Planted bug: during a membership change, reads do not wait for the answers of the old voters.
     ReadsIgnoreOldVoters,
     /// Planted bug: an answer to an old heartbeat round confirms the newest one.
     OldRoundConfirmsNew,
@@ -204,7 +204,7 @@ pub enum Bug {
     PendingBytesUnbounded,
     /// Planted bug: a leader drops an entry from memory as soon as all peers hold the entry, even if the leader has not yet persisted and applied it.
     ReplicatedEvictedUnsynced,
-    /// Planted bug: a leader drops entries that a peer still needs from memory, although the window is not full.
+    /// Planted bug: a leader evicts entries from memory although a peer still needs them and the memory limit is not reached.
     NeededEntriesEvicted,
     /// Planted bug: a log entry that is meant to fire the state machine's timer calls `wake` even if the timer is not due.
     WokenWithoutTimer,

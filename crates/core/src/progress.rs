@@ -35,7 +35,7 @@ pub(crate) struct Progress {
     pub(crate) promised_until_us: u64,
     /// The index from which entries are being read back for this peer.
     pub(crate) fetching: Option<Index>,
-    /// The data loss that the peer has reported. While it is set, the peer does not count for commits.
+    /// `Some` if the peer has reported that it lost data. Such a peer does not count toward the quorum for commits.
     pub(crate) loss: Option<Loss>,
     /// The keyed hash from the peer's heartbeat responses, which the leader returns in heartbeats; 0 before the first response of the term.
     pub(crate) seal: u64,
@@ -250,7 +250,7 @@ impl Progress {
 }
 
 impl Default for Sending {
-    /// A probe that has yet to be sent.
+    /// The initial state: the leader does not know where the peer's log matches its own, and has not yet sent a message to find out.
     fn default() -> Sending {
         Sending::Probe { asked: false, bare: false }
     }

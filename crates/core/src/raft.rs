@@ -462,7 +462,7 @@ impl Raft {
         }
     }
 
-    /// Drops a message that no correct peer sends. The caller closes the connection to the sender.
+    /// Reports that a message from the peer `from` was dropped because it violates the protocol. The runtime then closes the connection to that peer.
     pub(crate) fn ignore(&mut self, from: NodeId, reason: &'static str) {
         self.out.facts.push(Fact::Ignored { from, reason });
     }

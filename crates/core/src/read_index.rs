@@ -37,7 +37,7 @@ impl Reads {
         self.len += 1;
     }
 
-    /// Takes the reads that wait for a round to begin, to answer them at once.
+    /// Removes the reads that are not yet assigned to a heartbeat round, and returns their tickets.
     pub(crate) fn take_held(&mut self) -> Vec<u64> {
         assert!(self.held.len() <= self.len, "no read is served twice");
         self.len -= self.held.len();

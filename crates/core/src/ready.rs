@@ -133,7 +133,8 @@ pub struct Ready {
     pub reads: Vec<(u64, Index)>,
     /// Reads that the lease has confirmed without a heartbeat round: ticket and read index. A read is linearizable once its index is applied.
     pub leased: Vec<(u64, Index)>,
-    /// The timestamp for `reads` and `leased`: the time that the leader would give to an entry now, in milliseconds since 1970.
+    /// The current time as seen by the confirmed reads in the fields `reads` and `leased`, in milliseconds since 1970. It equals the timestamp that
+    /// the leader would give to a new entry.
     pub read_ms: u64,
     /// All entries up to this index may be applied: min(commit index, persisted index).
     pub apply_through: Index,
@@ -360,7 +361,7 @@ pub enum Fact {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
-    /// The disk has lost entries: this node does not stand for election, and asks its peers for them.
+    /// The disk has lost entries. This node asks its peers for those entries, and does not stand for election meanwhile.
     Damaged {
         /// The number of lost entries.
         entries: u64,
@@ -369,8 +370,8 @@ pub enum Fact {
         /// The last damaged entry of the log.
         last: EntryId,
     },
-    /// The leader advanced its commit index because a peer reported a lost snapshot. A snapshot covers only committed entries. So the leader counts
-    /// the report as the peer's acknowledgement of the covered entries.
+    /// The leader advanced its commit index after a peer reported the loss of its own snapshot. The report shows that the peer once held all entries
+    /// that the snapshot covered. So the leader counts the report as an acknowledgement of those entries.
     CommittedElsewhere {
         /// The entry at the new commit index.
         last: EntryId,
@@ -405,7 +406,7 @@ pub enum Fact {
     },
     /// A member's wall clock now differs from the quorum's time by more than the allowed skew, or has become correct again.
     Clock {
-        /// The member whose wall clock was compared.
+        /// The member whose wall clock was compared with the clocks of a quorum.
         node: NodeId,
         /// How many milliseconds the member's clock is ahead of the quorum's time; negative if it is behind.
         by_ms: i64,

@@ -30,7 +30,8 @@ impl Raft {
         }
     }
 
-    /// If this node is damaged, records `from` as a peer to ask for repairs. The entry that lists the members may itself be damaged.
+    /// If this node's log is damaged, records `from` as a peer to ask for repairs. The node cannot rely on its list of members alone, because the log
+    /// entry with that list may be damaged too.
     pub(crate) fn hear_for_repair(&mut self, from: NodeId) {
         if !self.log.damage.is_none() && self.repair.heard.len() < HEARD_LEN_MAX {
             self.repair.heard.insert(from);
@@ -233,7 +234,7 @@ impl Raft {
         !has_all && last.index >= self.log.base.index
     }
 
-    /// Reports when the last damage has been repaired.
+    /// If the log was damaged and is now fully repaired, resets the repair state and reports `Fact::Whole`.
     pub(crate) fn notice_whole(&mut self, was_damaged: bool) {
         if was_damaged && self.log.damage.is_none() {
             self.repair = Repair { reading_for: self.repair.reading_for, ..Repair::default() };

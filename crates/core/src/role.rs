@@ -68,7 +68,8 @@ pub(crate) struct Transfer {
     pub(crate) ticket: Option<u64>,
     /// The node that is to become the leader. If this successor cannot take over and `is_named` is false, the leader may choose a different successor.
     pub(crate) to: NodeId,
-    /// The successor is fixed, by the operator or by the leader's fitness check, so the leader chooses no other node.
+    /// Whether the leader must keep the target of this leadership transfer. True if the operator named the target, or if the leader chose it as a
+    /// better leader than itself.
     pub(crate) is_named: bool,
     /// The successor can take over now: the leader takes no proposals until the transfer ends.
     pub(crate) has_begun: bool,

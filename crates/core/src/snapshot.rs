@@ -26,7 +26,7 @@ pub struct SnapshotMeta {
     pub timestamp_ms: u64,
     /// The cluster uptime in the last covered entry, in milliseconds. Entries after the snapshot must not have a lower uptime.
     pub uptime_ms: u64,
-    /// The index of the newest membership entry that the snapshot covers. Invariant: at most that of `last`.
+    /// The index of the newest membership entry that the snapshot covers. Invariant: at most the index of the snapshot's last entry.
     pub membership_index: Index,
     /// The membership that is in force at the last entry that the snapshot covers.
     pub membership: Arc<Membership>,
@@ -57,10 +57,10 @@ pub struct LevelTooNew {
 }
 
 impl LevelTooNew {
-    /// Compares the level of a cluster or a snapshot with the highest level that a binary supports.
+    /// Checks that a binary supports `level`, the feature level of a cluster or a snapshot. `level_max` is the highest feature level that the binary supports.
     ///
     /// # Errors
-    /// If the binary does not support the level.
+    /// If the binary does not support `level`.
     pub fn check(level: Level, level_max: Level) -> Result<(), LevelTooNew> {
         if level_max.includes(level) { Ok(()) } else { Err(LevelTooNew { level, level_max }) }
     }

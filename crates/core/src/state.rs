@@ -57,7 +57,7 @@ pub(crate) struct Repair {
     pub(crate) asked: Option<NodeId>,
     /// The peers that are still to be asked in this repair round.
     pub(crate) unasked: Vec<NodeId>,
-    /// Ticks since the last repair request, or since the end of the last round.
+    /// Ticks since the last repair request, or since the end of the last repair round.
     pub(crate) elapsed_ticks: u64,
     /// The pause before the next repair round, in ticks.
     pub(crate) pause_ticks: u64,

@@ -102,7 +102,7 @@ impl EntryId {
     /// The id `0:0`, which marks the position before the first entry.
     pub const ZERO: EntryId = EntryId { term: Term(0), index: Index(0) };
 
-    /// The id of `term` and `index`.
+    /// Creates the id of the entry with this `term` and `index`.
     pub const fn new(term: u64, index: u64) -> EntryId {
         EntryId { term: Term(term), index: Index(index) }
     }
@@ -141,7 +141,7 @@ impl StartId {
         self == StartId::new(key, self.number, self.value)
     }
 
-    /// Whether this start is `known` itself or may have come after it.
+    /// Whether this start id equals the start id `known` or has a higher `number`.
     pub fn follows(self, known: StartId) -> bool {
         self == known || self.number > known.number
     }

@@ -118,7 +118,8 @@ impl Raft {
     fn fittest(&self, suits: impl Fn(&Progress, Standing) -> bool) -> Option<NodeId> {
         let leader = self.role.lead();
         if self.commit < leader.term_first {
-            // Until its no-op is committed, this leader cannot tell which peers hold all committed entries.
+            // A new leader's commit index may be too low until the leader commits an entry of its own term. Until then, the leader cannot tell which
+            // peers hold all committed entries.
             return None;
         }
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);

@@ -1,15 +1,22 @@
-//! A batch: the records that the log writes to the disk together. It begins with a start record, holds entries and hard state,
-//! and ends with a footer in a sector of its own.
+//! A batch: the records that the log writes to the disk together. It begins with a start record, holds entries and hard state, and ends with a footer
+//! in a sector of its own.
 //!
 //! ```text
 //!  sector            sector                              sector                sector
 //!  ├───────┬───────┬─┴─────┬─────────┬─ ─ ─ ─ ─ ─ ─ ─ ─ ─┼─────────────────────┤
 //!  │ start │ entry │ entry │ entry … │ zeros             │ footer      … zeros │  next batch
 //!  └───────┴───────┴───────┴─────────┴─ ─ ─ ─ ─ ─ ─ ─ ─ ─┴─────────────────────┘
-//!  start body:  batch number, durable up to (segment, offset), length of the records, how many records
-//!  footer body: the same, place of the start, how many sectors are zero as written, hard state at the end, runs of entry ids
 //! ```
-//! The footer repeats the ids of the entries, term and vote. So they are known even if the records are damaged later.
+//!
+//! The start record and the footer both hold:
+//! - the batch number;
+//! - the position up to which the log was durable when the batch was written;
+//! - the number of records and their total length.
+//!
+//! The footer also holds:
+//! - the offset of the start record;
+//! - the number of sectors of the batch that were written with only zeros;
+//! - a copy of the term, the vote and the entry ids. So these values are known even if the other records are damaged later.
 
 use bytes::{Buf, BufMut, BytesMut};
 use quorate_core::entry::{Entry, HardState, Payload};

@@ -25,7 +25,7 @@ pub(crate) struct Closing {
     pub(crate) end: Position,
     /// The number of the next batch.
     pub(crate) next_batch: u64,
-    /// The last entry.
+    /// The id of the last entry in the log.
     pub(crate) last: EntryId,
     pub(crate) hard_state: HardState,
 }

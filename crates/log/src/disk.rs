@@ -32,7 +32,7 @@ pub trait Disk {
     fn sync(&self, file: &Self::File) -> io::Result<()>;
     /// Makes the names in the folder `name` durable. The empty name is the top folder.
     fn sync_dir(&self, name: &str) -> io::Result<()>;
-    /// Renames a file and replaces an existing file with the new name.
+    /// Renames the file `from` to `to`. If `to` already exists, it is overwritten.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;

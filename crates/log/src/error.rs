@@ -118,7 +118,7 @@ pub enum LogError {
         "the data folder belongs to node {found}, not to {wanted}: correct the node id, or use the data folder of this node"
     )]
     OtherNode {
-        /// The node that the file names.
+        /// The node id that is stored in the data folder.
         found: NodeId,
         /// The id of the node that tried to open the data folder.
         wanted: NodeId,

@@ -44,16 +44,16 @@ pub struct Founding {
     pub piece_bytes: usize,
 }
 
-/// Copies the whole log `source` to an empty folder, and appends the entry with the new members, durably. `stored` is
-/// the state that was returned when `source` was opened.
+/// Creates the log of a new cluster in the empty folder `target`. Copies the whole log `source`, appends the membership entry `founding.entry`, and
+/// makes the result durable. `stored` is the state that was returned when `source` was opened.
 ///
 /// # Errors
-/// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if a part of the source is damaged that was not
-/// read before. After any error the target folder is useless.
+/// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is found while copying. After any error the target folder
+/// is unusable.
 ///
 /// # Panics
-/// If the target is not empty, if the source has lost anything, or if the entry is not a membership in a later term
-/// directly after the last entry.
+/// If `target` is not empty, or if `source` has lost data. Also if `founding.entry` is not a membership entry that directly follows the last entry of
+/// `source` and has a higher term.
 pub fn found<S: Disk + Clone, T: Disk + Clone>(
     source: &Log<S>,
     stored: &Stored,
@@ -117,7 +117,7 @@ struct NewLog<'a, T: Disk> {
     target: &'a T,
     founding: &'a Founding,
     log: Log<T>,
-    /// The number of the last write to the new log.
+    /// The sequence number of the last write to the log that is being created.
     number: WriteNumber,
 }
 

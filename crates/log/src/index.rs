@@ -16,8 +16,8 @@ pub(crate) struct LogIndex {
     term_starts: Vec<EntryId>,
     base: EntryId,
     last: EntryId,
-    /// Whether the next entry must begin a new `Extent`, because truncated entries or damaged bytes lie between the
-    /// last entry's record and its record.
+    /// Whether the next appended entry must begin a new `Extent` (a contiguous range of entries in a file). True if truncated entries or damaged
+    /// bytes follow the last entry in the file.
     broken: bool,
     /// The entries whose ids are known and whose bytes are lost. Invariant: each is above `base` and at most `last`,
     /// and has its own `Extent`, whose file position is unused.
@@ -139,8 +139,8 @@ impl LogIndex {
         self.damaged.iter().map(|index| EntryId { term: self.term_at(*index), index: *index })
     }
 
-    /// The extents that hold the entries `from..=through`, at most `len_max`, up to the first damaged entry. Empty if
-    /// `from` is not in the log or is damaged.
+    /// Returns the extents (contiguous ranges of entries in a file) that hold the entries `from..=through`. Stops after `len_max` extents, or before
+    /// the first damaged entry. The result is empty if the entry `from` is not in the log or is damaged.
     pub(crate) fn extents(&self, from: Index, through: Index, len_max: usize) -> Vec<Extent> {
         let hole = self.damaged.range(from..).next();
         let through = hole.map_or(through, |hole| through.min(hole.prev()));
@@ -204,6 +204,6 @@ impl LogIndex {
     }
 }
 
-/// `LogIndex` stores the file position of one entry for about every this many bytes of log. To find any other entry, a read scans at most this many
-/// bytes from a stored position.
+/// The approximate distance in bytes between the file positions that `LogIndex` stores. To find an entry, a read scans at most this many bytes from a
+/// stored position.
 const EXTENT_BYTES: u64 = 16 << 10;

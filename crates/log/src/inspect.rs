@@ -371,7 +371,7 @@ impl Inspection<'_> {
     ) -> Option<usize> {
         let here = Position { segment: segment.segment, offset: at as u64 };
         if is_last && self.closed.is_some_and(|closed| closed.end == here) {
-            // The log ended here at its clean shutdown. The method `whole` reports any stray bytes that follow.
+            // At the last clean shutdown, the log ended at this offset. Any stray bytes after it are reported later, by the check of the whole log.
             return None;
         }
         if is_last && tail::judge(segment, at, broken, self.proven).is_ok() {

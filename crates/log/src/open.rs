@@ -162,7 +162,7 @@ pub(crate) fn open<D: Disk + Clone>(
     Ok((opened, stored))
 }
 
-/// Called if the file LOG is missing. Fails if other files show that this node had a log before (case D14).
+/// Called if the file `LOG` is missing. Fails if other files show that this node had a log before. See case D14 in `docs/log-format.md`.
 fn refuse_without_manifest<D: Disk>(disk: &D, closed: Option<Closing>) -> Result<(), LogError> {
     let what = if closed.is_some() {
         "the file is missing, but this node had a log when it was last stopped"

@@ -8,11 +8,10 @@ use std::rc::Rc;
 
 use crate::disk::Disk;
 
-/// A disk on top of another one. Reads see the lower disk with all changes made here; the lower disk never changes.
-/// Only the lock is taken on the lower disk, so that no other process changes the files meanwhile. Clones are cheap
-/// and refer to the same disk.
+/// A copy-on-write layer over another disk. Reads see the lower disk plus all changes made through this layer; the lower disk never changes. File
+/// locks are taken on the lower disk, so that no other process changes its files. Clones are cheap and share the same layer.
 ///
-/// Written pages of 4 KiB are kept in memory. A start writes little: the repair of the end of the log.
+/// Changes are kept in memory, in pages of 4 KiB. Opening a log needs few pages, because recovery only repairs the end of the log.
 pub struct Overlay<D: Disk> {
     below: D,
     layer: Rc<RefCell<Layer<D::File>>>,

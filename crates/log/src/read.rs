@@ -26,11 +26,11 @@ pub struct ReadPlan {
 }
 
 impl ReadPlan {
-    /// Reads and checks the entries: at least one, and as many as fit into the plan's limit in bytes.
+    /// Reads and checks the entries of this `ReadPlan`. Returns as many entries as fit into its byte limit, but at least one.
     ///
     /// # Errors
-    /// [`LogError::Compacted`] if the entries were compacted since the plan was made. [`LogError::Io`].
-    /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written.
+    /// [`LogError::Compacted`] if the entries were compacted after this `ReadPlan` was created. [`LogError::Corrupt`] if the disk no longer holds the
+    /// bytes that were written. [`LogError::Io`] if a disk operation fails.
     pub fn read<D: Disk>(&self, disk: &D) -> Result<Vec<Entry>, LogError> {
         let mut taken = Taken { entries: Vec::new(), bytes: 0 };
         let mut segment: Option<Segment<'_, D>> = None;
@@ -248,5 +248,5 @@ const CHUNK_BYTES_MIN: usize = 16 << 10;
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// The largest number of extents (ranges of entries, about 16 KiB each) in a `ReadPlan`.
 pub(crate) const EXTENTS_MAX: usize = 1024;
-/// The bytes that each entry counts toward byte limits in addition to its payload.
+/// For size limits, the size of an entry is its payload plus this many bytes.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 64;

@@ -194,7 +194,7 @@ fn write_zeros(file: &File, len: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// How many zeros one call writes, in bytes.
+/// The size of the buffer of zeros that `write_zeros` uses to preallocate a file, in bytes.
 const ZEROS_BYTES: usize = 1 << 20;
 
 #[cfg(test)]

@@ -137,10 +137,10 @@ pub(crate) fn examine<D: Disk>(disk: &D, expected: Expected, segments: &[u64]) -
     Err(LogError::corrupt(SEGMENT_DIR, 0, "the log has no segment"))
 }
 
-/// Repairs the damage of a crash durably, before anything new is written, and opens the last segment.
+/// Durably repairs the damage from a crash, and opens the last segment. Runs before any new write.
 ///
-/// Batches that no later batch confirms as durable are written again, byte for byte. After a failed sync the system
-/// may mark pages as clean that never reached the disk, and the next sync would succeed without writing them.
+/// The last batches of the log may not be durable, so they are written again, byte for byte. A sync alone is not enough: after a failed sync, the
+/// operating system may mark unwritten pages as clean, and later syncs skip those pages.
 pub(crate) fn repair<D: Disk>(
     disk: &D,
     expected: Expected,

@@ -11,7 +11,7 @@ use crate::record::{self, FoundRecord, HEAD_LEN, Record, RecordKind, SECTOR, See
 /// A whole segment in memory.
 #[derive(Copy, Clone)]
 pub(crate) struct SegmentBytes<'a> {
-    /// The file's name.
+    /// The name of the segment file.
     pub(crate) file: &'a str,
     pub(crate) segment: u64,
     pub(crate) group: GroupId,

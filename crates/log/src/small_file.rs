@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::segment::{BESIDE, FORMAT_VERSION};
 
-/// Reads the body of a small file; `None` if there is no such file.
+/// Reads and checks the whole file `name`, and returns its contents without the header. Returns `None` if the file does not exist.
 pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Option<Vec<u8>>, LogError> {
     let failed = |error| LogError::io("cannot read", name, error);
     let file = match disk.open(name) {

@@ -21,9 +21,9 @@ pub struct SnapshotWriter<D: Disk> {
     file: D::File,
     options: SnapshotOptions,
     header: Header,
-    /// The buffer for the current piece. Its first bytes are reserved for length and checksum.
+    /// The buffer for the next piece of snapshot data to write. Its first bytes are reserved for the length and the checksum of the piece.
     piece: Vec<u8>,
-    /// The number of pieces that were written.
+    /// How many pieces of snapshot data have been written to the file.
     pieces: u64,
     beside: String,
 }

@@ -18,7 +18,7 @@ use crate::small_file;
 /// The part of the log that is known to have been durable.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Proven {
-    /// Everything before this position was durable.
+    /// All bytes of the log before this position are known to have been synced to disk.
     pub(crate) through: Position,
     /// The name of the file that records the durable position: CLOSED or DURABLE.
     pub(crate) by: &'static str,

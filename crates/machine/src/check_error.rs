@@ -1,4 +1,4 @@
-//! The error for an invalid command, and the check of a size limit.
+//! The error type for commands that are malformed or too large.
 
 /// The reason why a command is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -14,7 +14,7 @@ pub enum CheckError {
     TooLarge {
         /// The name of the command's part that is too large.
         what: &'static str,
-        /// The size of the part that is too large, in bytes.
+        /// The actual size of the command's oversized part, in bytes.
         bytes: usize,
         /// The maximum allowed size of this part of the command, in bytes.
         bytes_max: usize,

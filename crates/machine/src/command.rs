@@ -112,7 +112,7 @@ pub struct Proposal {
     pub machine: String,
     /// The instance's id.
     pub id: String,
-    /// The event or the target state.
+    /// The requested change of the instance: either an event or a target state.
     pub wish: Wish,
     /// A JSON object of at most [`DATA_BYTES_MAX`] bytes, kept in the history.
     pub data: Option<String>,

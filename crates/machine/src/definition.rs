@@ -291,7 +291,7 @@ impl Definition {
         (0..place_u16(self.states.len())).map(StateId)
     }
 
-    /// The state with this name.
+    /// Looks up a state by its name. Returns `None` if the definition has no such state.
     pub fn state(&self, name: &str) -> Option<StateId> {
         let place = self.states.binary_search_by(|state| (*state.name).cmp(name)).ok()?;
         Some(StateId(place_u16(place)))

@@ -249,7 +249,7 @@ const ROW: usize = 80;
 const LINE: usize = 28;
 /// The horizontal spacing of backward arrows between two columns, in pixels.
 const GAP: usize = 9;
-/// The number of backward arrows that fit side by side between two columns.
+/// The number of backward arrows that fit side by side between two columns of states in the SVG diagram.
 const GAPS: usize = 5;
 /// How far an arrow between two states of the same column curves to the side, in pixels.
 const BEND: usize = 60;

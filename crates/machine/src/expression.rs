@@ -48,7 +48,7 @@ impl Meter {
         cost < left
     }
 
-    /// Subtracts the cost that `other` has spent. Returns false if the budget is used up.
+    /// Charges this meter for the evaluation cost that the meter `other` has counted. Returns false if this meter has no budget left.
     pub(crate) fn pay_for(&self, other: &Meter) -> bool {
         self.pay(other.max - other.left.get())
     }
@@ -229,7 +229,7 @@ impl Evaluation<'_> {
         Ok(value)
     }
 
-    /// The value of an operation, or null for an optional field that is not set.
+    /// Evaluates the expression `node`. Returns null if `node` is an optional field that is not set.
     fn any_value(&self, node: &Node) -> Result<Data, NoValue> {
         let fail = |fault| NoValue { at: node.at, fault };
         self.pay(1, node)?;
@@ -350,5 +350,5 @@ impl Evaluation<'_> {
     }
 }
 
-/// Reading this number of bytes costs as much as one operation.
+/// When an expression reads data, each block of this many bytes costs one unit of the evaluation budget (see `Meter`).
 const COST_BYTES: usize = 64;

@@ -68,7 +68,7 @@ pub(crate) struct Feed {
     pub(crate) chunks: VecDeque<Arc<Vec<FeedEvent>>>,
     /// The number of evicted events at the start of the first chunk.
     pub(crate) skipped: usize,
-    /// The memory of the events, in bytes: an estimate.
+    /// The estimated memory usage of the events in the feed, in bytes.
     bytes: usize,
     /// The position of the newest evicted event. If no event was evicted yet, the start of the feed. `None` until the feed is enabled.
     pub(crate) gone: Option<Place>,
@@ -190,7 +190,7 @@ impl Feed {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.skipped)
     }
 
-    /// The events after this position.
+    /// Iterates over the events that follow the position `place` in the feed.
     pub(crate) fn after(&self, place: Place) -> impl Iterator<Item = &FeedEvent> {
         let first =
             self.chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));

@@ -192,8 +192,8 @@ pub(crate) fn unknown_state(definition: &Definition, name: &str) -> Reason {
     Reason::UnknownState { to: name.to_owned(), close }
 }
 
-/// Chooses the first transition that the caller's roles, its guard and the target state's limit permit.
-/// If there is none, returns why the first transition was refused.
+/// Chooses the first permitted transition. A transition is permitted if the caller has a required role, the guard is true, and the target state has
+/// room for the instance. If no transition is permitted, returns why the first transition was refused.
 fn choose(
     definition: &Definition,
     subject: &Subject<'_>,
@@ -289,7 +289,7 @@ fn permit(
     }
 }
 
-/// Whether the limit of the next state permits one more instance.
+/// Checks that the target state of `step` has room for the instance, if that state limits its number of instances.
 fn has_room(definition: &Definition, subject: &Subject<'_>, step: &Step) -> Result<(), Reason> {
     let context = step.context.as_deref().unwrap_or(subject.context);
     // Skip the limit check if the instance stays in the same state and the same `limit.per` group: the number of instances does not grow.

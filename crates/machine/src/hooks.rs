@@ -28,8 +28,8 @@ pub struct Hook {
     pub cluster: u32,
     /// The log index of the last change by an operator.
     pub generation: u64,
-    /// The log index at which an operator last set the delivery position `place`.
-    /// Progress reports based on earlier settings of the hook are ignored, so that they cannot overwrite the operator's position.
+    /// The log index at which an operator last set the delivery position `place`. If the leader read the hook before this index, its progress report
+    /// is ignored: the report would overwrite the operator's position.
     pub moved: u64,
     /// The reason why the last delivery has failed.
     pub error: Option<String>,
@@ -46,7 +46,7 @@ pub enum HookChange {
         filter: EventFilter,
         /// Whether delivery is paused; see [`Hook::is_paused`].
         is_paused: bool,
-        /// Identifies the cluster in which the change is made; see [`Hook::cluster`].
+        /// Identifies the cluster in which the operator configures the webhook; see [`Hook::cluster`].
         cluster: u32,
         /// The feed position after which delivery continues. `None`: an existing hook keeps its position, and a new hook gets only future events.
         place: Option<Place>,
@@ -74,7 +74,7 @@ impl Hooks {
         self.0.iter().map(|(name, hook)| (name.as_str(), hook))
     }
 
-    /// The hook with this name.
+    /// Looks up a webhook by its name.
     pub fn get(&self, name: &str) -> Option<&Hook> {
         self.0.get(name)
     }

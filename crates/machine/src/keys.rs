@@ -5,7 +5,7 @@ use crate::diagnostic::Report;
 use crate::value::Member;
 use crate::wording::{join, shown};
 
-/// The keys of one part of a definition.
+/// The TOML or JSON keys for one kind of object in a machine definition, such as a state or a transition.
 pub(crate) struct Keys {
     /// How error messages name the TOML or JSON object that holds these keys, for example "a state".
     what: &'static str,

@@ -1,4 +1,4 @@
-//! The feature levels of the registry.
+//! The feature levels of `Registry`, the replicated state machine of this crate.
 
 /// The first feature level that supports the table of principals.
 pub const PRINCIPALS_LEVEL: u16 = 2;

@@ -23,7 +23,7 @@ pub struct Checked {
 }
 
 impl Checked {
-    /// Turns all warnings into faults.
+    /// Treats all warnings as errors: moves them from `warnings` to `faults`.
     #[must_use]
     pub fn strict(mut self) -> Checked {
         let warnings = self.warnings.drain(..);

@@ -106,7 +106,7 @@ impl Principals {
         self.0.len()
     }
 
-    /// Whether there is no principal.
+    /// Whether the table of principals is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

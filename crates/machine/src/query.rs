@@ -84,7 +84,7 @@ pub enum QueryError {
     /// The history no longer has this revision.
     #[error("revision {from} is compacted: the oldest that is kept is {oldest_revision}")]
     Compacted {
-        /// The requested revision.
+        /// The first revision of the instance's history that the query asked for.
         from: u64,
         /// The oldest revision in the history.
         oldest_revision: u64,
@@ -365,7 +365,7 @@ impl Registry {
         self.feed.gone
     }
 
-    /// The number of events after this position.
+    /// Counts the events that follow the position `place` in the feed of changes.
     pub fn feed_len_after(&self, place: Place) -> u64 {
         let chunks = &self.feed.chunks;
         let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));

@@ -268,7 +268,7 @@ impl Reason {
         }
     }
 
-    /// Writes the reason into a reply: field 3 is the code, field 4 the variant, fields 9 to 12 its values.
+    /// Encodes this rejection reason into a reply. Field 3 holds the rejection code, field 4 the enum variant, and fields 9 to 12 the variant's values.
     pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
         writer.bytes(3, &[self.code().number()]);
         match self {

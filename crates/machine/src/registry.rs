@@ -240,7 +240,8 @@ impl Registry {
             let from = instance.state;
             instance.go(cause, step, stamp, limits);
             if context.level < CONTEXT_LEVEL {
-                // Below `CONTEXT_LEVEL`, snapshots omit `since_ms`, and a restore uses the time of the last transition. Keep the two values equal.
+                // Below the feature level `CONTEXT_LEVEL`, snapshots do not store `since_ms`, and a restore sets it to the time of the last
+                // transition. Set the same time here, so that a restored node has the same state as the other nodes.
                 instance.since_ms = context.timestamp_ms;
             }
             (from, instance.revision, instance.version)
@@ -464,7 +465,7 @@ pub(crate) fn reject(context: &Context, reason: Reason, instance: Option<Instanc
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
 
-/// The maximum number of timeouts that one log entry handles. It bounds the time that proposals wait.
+/// The maximum number of expired instance timeouts that are handled when one log entry is applied. The limit keeps later proposals from waiting too long.
 const TIMEOUTS_LEN_MAX: usize = 1_000;
 
 impl Registry {

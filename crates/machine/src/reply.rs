@@ -130,7 +130,7 @@ pub enum DefineOutcome {
     New,
     /// The registry already has exactly this definition, so nothing changed.
     Unchanged,
-    /// This version exists with another definition, which stays unchanged.
+    /// The definition was not added, because the registry already has a different definition with the same machine name and version.
     VersionTaken {
         /// The hash of the existing definition.
         hash: Hash,

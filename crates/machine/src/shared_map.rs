@@ -23,12 +23,10 @@ impl<V> Default for SharedMap<V> {
 }
 
 impl<V: Clone> SharedMap<V> {
-    /// The number of entries.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// The entry with this id.
     pub(crate) fn get(&self, id: &str) -> Option<&V> {
         let (_, chunk) = self.chunks.range::<str, _>(up_to(id)).next_back()?;
         chunk.get(id)
@@ -110,7 +108,7 @@ mod tests {
 
     use super::{CHUNK_LEN_MAX, SharedMap};
 
-    /// Ids in a random order.
+    /// Generates `count` distinct map keys in pseudo-random order.
     fn ids(count: u64) -> impl Iterator<Item = Arc<str>> {
         (0..count).map(|number| Arc::from(format!("{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15))))
     }

@@ -58,7 +58,7 @@ fn distance(a: &[char], b: &[char], edits_max: usize) -> usize {
 /// The maximum length of a misspelt word, in characters. `did_you_mean` makes no suggestion for a longer word.
 const WORD_CHARS_MAX: usize = 64;
 const EDITS_MAX: usize = 3;
-/// The length of a row of the edit distance table: one cell for each letter of the longest candidate, plus one.
+/// The length of a row of the edit distance table: one cell for each letter of the longest name that can be suggested, plus one.
 const ROW_LEN: usize = WORD_CHARS_MAX + EDITS_MAX + 1;
 
 #[cfg(test)]

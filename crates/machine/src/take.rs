@@ -133,7 +133,7 @@ impl Registry {
         Reply::Deleted(Deleted { machine, id, state: at.state, revision: at.revision, index, term })
     }
 
-    /// Deletes a machine without instances, with all its versions.
+    /// Deletes a machine and all its versions. Rejects the command if the machine still has instances.
     pub(crate) fn drop_machine(&mut self, context: &Context, name: &str) -> Reply {
         let Some(machine) = self.machines.get(name) else { return self.unknown_machine(context, name) };
         let instances = machine.total();

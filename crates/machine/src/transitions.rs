@@ -15,7 +15,7 @@ use crate::wording::{join, shown};
 
 /// The maximum number of alternative transitions for one event.
 const ALTERNATIVES_MAX: usize = 16;
-/// The maximum number of roles of a transition.
+/// A transition can list the roles that may trigger it. This is the maximum length of that list.
 const ROLES_MAX: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
 pub(crate) const TIMEOUT_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;

@@ -20,7 +20,7 @@ use crate::wording::{assignment, join, shown};
 pub const STATES_MAX: usize = 1_024;
 /// The maximum number of different events of a machine.
 pub const EVENTS_MAX: usize = 1_024;
-/// The maximum number of entries under `on`, over all states.
+/// The maximum number of transitions in a machine definition. Each event in each `on` table of the TOML or JSON text counts as one transition.
 pub const TRANSITIONS_MAX: usize = 16_384;
 /// The maximum length of a description, in bytes.
 pub const DESCRIPTION_BYTES_MAX: usize = 4_096;

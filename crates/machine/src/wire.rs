@@ -115,7 +115,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Appends a length and the bytes.
+/// Appends the length of `bytes` to `out` as a varint, and then the bytes themselves.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

@@ -12,7 +12,7 @@ pub(crate) fn assignment(report: &Report, key: &str, value: &str) -> String {
     }
 }
 
-/// Adds a key to a path.
+/// Appends a TOML or JSON key to a dotted path such as `states.New`, for use in error messages.
 pub(crate) fn join(path: &str, key: &str) -> String {
     let key = if check_name(key).is_ok() { key.to_owned() } else { shown(key) };
     if path.is_empty() { key } else { format!("{path}.{key}") }

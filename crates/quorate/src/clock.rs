@@ -16,12 +16,11 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// Starts a clock.
     pub(crate) fn start(tick: Duration) -> Clock {
         Clock { start: Instant::now(), tick, steady_start_us: steady_us(), skipped: 0 }
     }
 
-    /// Ticks since the start, without the skipped ones.
+    /// The number of ticks since the node started, minus the ticks that `skip_ticks` removed after pauses of the process.
     pub(crate) fn ticks(&self) -> u64 {
         let passed = self.start.elapsed().as_micros() / self.tick.as_micros();
         u64::try_from(passed).unwrap_or(u64::MAX) - self.skipped

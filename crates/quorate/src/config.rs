@@ -64,9 +64,11 @@ pub struct Config {
     pub snapshot_send_bytes_per_second: u64,
     /// The size of the pieces in which a snapshot is checked and sent, in bytes.
     pub snapshot_piece_bytes: usize,
-    /// How far the timestamps of entries may differ from the wall clocks of a quorum. A clock that differs by more causes a
-    /// warning. Safety does not depend on timestamps. The default is one second, because the time that a peer last reported
-    /// may be up to ten heartbeats old. Synchronised clocks differ about a hundred times less.
+    /// The maximum difference between the timestamps of entries and the wall clocks of a quorum. A clock that differs by more causes a warning.
+    /// Safety does not depend on timestamps.
+    ///
+    /// The default is one second, although synchronised clocks differ by only about 10 ms. The margin is needed because a peer's last report of its
+    /// time may be up to ten heartbeats old.
     pub clock_skew_max: Duration,
     /// The newest version of the wire format that this node offers. Each connection uses the newest version that both sides support, so an upgrade
     /// needs no change of this setting. A lower value makes the node talk to its peers like an older release.

@@ -92,8 +92,8 @@ type ReadOnce = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Sen
 pub(crate) struct AppliedPosition {
     /// The last applied entry.
     pub(crate) applied: EntryId,
-    /// The timestamp of the last applied entry, in milliseconds since 1970. For a linearizable read: the timestamp that the next entry would get, if
-    /// that is later.
+    /// The time of the read, in milliseconds since 1970. A stale read uses the timestamp of the last applied entry. A linearizable read uses the
+    /// maximum of that timestamp and the timestamp that the next entry would get.
     pub(crate) timestamp_ms: u64,
 }
 

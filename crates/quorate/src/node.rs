@@ -99,9 +99,10 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// This node joins a running cluster. [`Node::add_member`] has added it under this id, and the members reach it
-    /// at the address that was given there. It needs no list of members, because the first member that connects sends
-    /// all addresses. Call this at every start of such a node.
+    /// Configures this node to join a running cluster. Call this at every start of the node, not only at the first start.
+    ///
+    /// The node must already have been added with [`Node::add_member`]. The other members connect to the address that was passed to `add_member`. The
+    /// node needs no list of members, because the first member that connects sends all addresses.
     #[must_use]
     pub fn joins(mut self, cluster: ClusterId) -> Self {
         self.joins = Some(cluster);
@@ -183,7 +184,7 @@ impl Drop for Inner {
     }
 }
 
-/// A command with its optional data.
+/// A command to propose, with optional metadata such as a request id and a trace context.
 #[derive(Clone, Debug)]
 pub struct Proposal<C> {
     /// The command for the state machine.

@@ -72,7 +72,7 @@ impl<S> Node<S> {
 
     /// Sends an operator's request to the cluster, and returns the node id in the answer: the new leader or the added member.
     async fn ask_for_node(&self, request: ClusterRequest) -> Result<u64, ClusterError> {
-        // An answer without a node id does not fit this request (the leader may run another version), so the outcome is unknown.
+        // The caller expects a node id in the answer. If the id is missing (the leader may run another release), report a timeout: the outcome is unknown.
         self.ask_cluster(request).await?.map(NodeId::get).ok_or(ClusterError::TimedOut)
     }
 
@@ -102,7 +102,7 @@ impl<S> Node<S> {
             Err(TrySendError::Full(_)) => return Err(ClusterError::Overloaded),
             Err(TrySendError::Closed(_)) => return Err(ClusterError::Stopped { sent: false }),
         }
-        // The sender is dropped without an answer only when the node stops.
+        // The answer channel closes without an answer only when this node stops.
         answer.await.unwrap_or(Err(ClusterError::Stopped { sent: true }))
     }
 

@@ -74,7 +74,7 @@ pub(crate) struct Loop {
     pub(crate) commits: Recent,
     /// Ticks that were skipped because of process pauses since the last contact with a leader or a quorum.
     pub(crate) stood_ticks: u64,
-    /// Whether this node was removed from the cluster and has logged it.
+    /// Whether this node has noticed its removal from the cluster and has printed a warning.
     pub(crate) left: bool,
     /// Whether a quorum of the members refuses the connections of this node.
     pub(crate) is_refused: bool,
@@ -118,7 +118,7 @@ impl Loop {
         }
     }
 
-    /// Returns when the main loop must wake up even without input: for the replica's next timer, or to publish the status.
+    /// The time at which the main loop must wake up even without input: for the replica's next timer, or to publish the status.
     fn next_deadline(&self) -> Instant {
         let timer = self.clock.at_tick(self.ticked + self.replica.next_deadline_ticks());
         timer.min(self.published_at + IDLE_PUBLISH)

@@ -63,7 +63,7 @@ struct OpenedFolder {
     incarnation: u128,
 }
 
-/// The checked settings.
+/// The node's id and cluster settings, after they have passed validation.
 struct Plan {
     node: NodeId,
     cluster: ClusterId,
@@ -400,7 +400,7 @@ pub(crate) fn cluster_id(token: &str, voters: &BTreeSet<NodeId>) -> ClusterId {
     ClusterId(id)
 }
 
-/// Binds the socket for peers, on the thread of the connections.
+/// Binds the socket that accepts peer connections. The work runs on `links`, the Tokio runtime for these connections.
 async fn listen(links: &Handle, listen: Listen, own_address: String) -> Result<Listener, StartError> {
     links.spawn(bind(listen, own_address)).await.unwrap_or_else(|error| {
         Err(StartError::System { what: "to listen for peers", source: std::io::Error::other(error) })

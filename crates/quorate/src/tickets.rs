@@ -10,7 +10,7 @@ pub(crate) struct Tickets<T> {
     /// The ticket number that belongs to `slots[0]`.
     base: u64,
     slots: VecDeque<Option<T>>,
-    /// Invariant: the number of slots that hold a value.
+    /// The number of stored values. Invariant: it equals the number of `Some` elements in `slots`.
     len: usize,
 }
 

@@ -106,7 +106,7 @@ pub(crate) struct LogWorker {
 }
 
 impl LogWorker {
-    /// Runs until the loop has ended and all its jobs are done.
+    /// The body of the log thread. Runs the queued jobs until the node's main loop has ended and the queue is empty.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         let mut gathered = Gathered::default();
         while let Some(job) = self.jobs.blocking_recv() {
@@ -257,7 +257,7 @@ impl ReaderWorker {
     }
 }
 
-/// The spare thread: writes the file of the next segment with zeros while the log thread fills the present one.
+/// The thread that prepares the next log segment. It creates a file full of zeros while the log thread still writes to the current segment.
 pub(crate) struct SpareWorker {
     pub(crate) disk: RealDisk,
     pub(crate) jobs: mpsc::Receiver<u64>,

@@ -324,11 +324,11 @@ impl<S: StateMachine> Applier<S> {
         Context { entry: self.applied, timestamp_ms, actor, request_id, level }
     }
 
-    /// Takes a snapshot of the state and the session tables. Another thread can write the snapshot while more entries are applied. Without the
-    /// tables, a restored node would apply repeated requests again. `term` is the current term of the node.
+    /// Takes a snapshot of the state and the session tables. Without the tables, a restored node would apply repeated requests again. Another thread
+    /// can save the snapshot while more entries are applied. `term` is the current term of the node.
     ///
     /// # Panics
-    /// If nothing was applied yet. The first entry of each log names the members.
+    /// If no entry was applied yet, because the membership is then unknown.
     pub fn snapshot(&self, term: Term) -> (SnapshotMeta, Snapshot) {
         assert!(term >= self.applied.term, "applied entries are not of a later term than the node's");
         let (membership_index, membership) =

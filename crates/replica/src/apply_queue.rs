@@ -6,9 +6,10 @@ use quorate_core::types::Index;
 
 use crate::config::ReplicaConfig;
 
-/// Tracks which committed entries were handed to the applier, and which of them are applied: `applied <= handed <= through`.
+/// Tracks the progress of the applier. `through` is the last log index that may be applied, `handed` the last one given to the applier, and `applied`
+/// the last one finished: `applied <= handed <= through`.
 ///
-/// Invariant: batches never overlap, and leave a gap only where a snapshot replaces entries. At most `apply_inflight_max` batches are in flight.
+/// Invariant: batches of entries never overlap, and leave a gap only where a snapshot replaces entries. At most `apply_inflight_max` batches are in flight.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
     /// Entries up to this index may be applied.

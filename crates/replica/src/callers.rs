@@ -30,7 +30,7 @@ pub(crate) struct Callers<T> {
     /// The callers, sorted by request number. If a caller is answered before an older caller, its slot becomes `None`. Invariant: the first slot is
     /// not `None`.
     slots: VecDeque<(u64, Option<Caller<T>>)>,
-    /// The number of slots that are not empty.
+    /// The number of callers that still wait for an answer.
     len: usize,
     /// The requests to send to the leader: the tick at which each is due, and its number.
     due: BTreeSet<(u64, u64)>,
@@ -123,7 +123,7 @@ impl<T> Callers<T> {
         self.all(|caller| caller.deadline <= tick)
     }
 
-    /// The numbers of the callers that match `is_wanted`, in ascending order.
+    /// The request numbers of all callers that match `is_wanted`, in ascending order.
     pub(crate) fn all(&self, is_wanted: impl Fn(&Caller<T>) -> bool) -> Vec<u64> {
         let wanted = self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
         wanted.map(|(number, _)| *number).collect()

@@ -48,7 +48,7 @@ pub(crate) enum CallStage {
 }
 
 impl ClusterCall {
-    /// Whether the leader has not received the request.
+    /// Whether the request still waits in this node's queue, so that it has certainly had no effect.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(self.stage, CallStage::Queued | CallStage::WaitsItsTurn)
     }

@@ -57,7 +57,7 @@ pub struct ReplicaConfig {
     pub snapshot_retry_ticks: u64,
     /// The most bytes of snapshots that this node sends in a tick, to all peers together. At least one piece is sent.
     pub snapshot_send_bytes_per_tick: u64,
-    /// The most pieces that peers have requested and that are not sent yet. More requests are dropped, and the peers repeat them.
+    /// The limit on queued requests from peers for snapshot pieces. Further requests are dropped, and the peers repeat them.
     pub snapshot_asks_len_max: usize,
     /// A snapshot, and the log entries after it, are kept for this many ticks after a peer last requested a piece.
     pub snapshot_pin_ticks: u64,

@@ -91,7 +91,7 @@ pub enum Effect {
     Answer {
         /// The ticket of the caller that gets the answer.
         ticket: Ticket,
-        /// The result, with the recorded steps if the caller asked for them.
+        /// The outcome of the proposal, and its trace if the caller asked for one.
         answered: Answered,
     },
     /// A read of a local caller is refused.
@@ -159,7 +159,7 @@ pub enum FetchPurpose {
     Peer(NodeId),
     /// The entries repair the damaged log of a peer.
     Repair(NodeId),
-    /// This node reads the log entries in order to apply them, for example after a restart.
+    /// The entries are read for this node's own state machine to apply, for example after a restart.
     Apply,
 }
 

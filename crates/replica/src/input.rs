@@ -45,7 +45,7 @@ pub enum Piece {
 /// An input of a replica.
 #[derive(Debug)]
 pub enum Input {
-    /// Time has passed.
+    /// Advances the replica's clock by a number of ticks.
     Tick {
         /// The number of ticks that have passed.
         elapsed: u64,
@@ -63,7 +63,7 @@ pub enum Input {
         ticket: Ticket,
         /// The command. Without a request id, the replica uses the node's own session.
         command: CommandEnvelope,
-        /// Whether the caller wants the recorded steps (`Answered::trace`).
+        /// Whether the caller wants a trace of the proposal (`Answered::trace`).
         explain: bool,
         /// The caller's timeout in ticks, if that is shorter than the node's. The replica must know it, because only the replica knows whether
         /// the proposal was ever sent.

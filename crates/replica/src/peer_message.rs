@@ -73,7 +73,7 @@ pub enum PeerMessage {
         /// The sender's state hashes, each with its log index, sorted by that index.
         marks: Vec<StateMark>,
     },
-    /// To a peer after the connection was opened: the addresses of all members. The runtime handles it.
+    /// Tells a newly connected peer the addresses of all members. The runtime processes this message; the replica ignores it.
     Introduction {
         /// The members with their addresses.
         members: Vec<(NodeId, String)>,

@@ -18,7 +18,7 @@ pub(crate) struct Proposals {
     pub(crate) callers: Callers<Proposal>,
     /// Peer and ticket of each proposal that was forwarded to this node, so that a repeated message adds no duplicate.
     pub(crate) forwarded: BTreeSet<(NodeId, Ticket)>,
-    /// The size of the commands of local callers.
+    /// The total size of the commands in unanswered proposals, in bytes. Proposals that peers have forwarded do not count.
     pub(crate) bytes: usize,
     /// Proposals that wait for the node's own session to open.
     pub(crate) unnamed: Vec<u64>,

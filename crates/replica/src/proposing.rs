@@ -54,7 +54,8 @@ impl Replica {
         }
         command.check_caller().map_err(|error| ProposeError::Malformed(error.what))?;
         if self.raft.must_not_lead() {
-            // With a full disk, this node can neither lead nor store the entries of another leader. So it could not apply the proposal.
+            // Refuse the proposal, because this node would be unable to apply it. With a full disk, the node can neither lead nor store the entries
+            // of another leader.
             return Err(ProposeError::DiskFull);
         }
         if self.is_removed() {
@@ -203,7 +204,7 @@ impl Replica {
         }
     }
 
-    /// This leader proposes a command that no caller waits for. Returns the number of the proposal.
+    /// Proposes a command of the leader itself; no caller waits for it. Returns the number of the proposal.
     pub(crate) fn propose_own(&mut self, kind: CommandKind, body: Bytes) -> u64 {
         let envelope = CommandEnvelope { kind, body, ..CommandEnvelope::default() };
         let command = envelope.encode().expect("an envelope without other fields is within all limits");
@@ -327,7 +328,9 @@ impl Replica {
     }
 
     /// Retries a refused proposal after a pause. While the leader is overloaded, the pause doubles with each attempt: otherwise the retries alone
-    /// would keep the leader busy. A peer retries its proposals itself.
+    /// would keep the leader busy.
+    ///
+    /// If a peer forwarded the proposal, this function only sends the refusal to that peer, which then retries.
     fn retry(&mut self, number: u64, overloaded: bool) {
         let pause = self.pause_until() - self.tick;
         let Some(caller) = self.proposals.callers.get_mut(number) else { return };

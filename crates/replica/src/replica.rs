@@ -42,7 +42,7 @@ pub struct Replica {
     pub(crate) now: Now,
     /// Ticks since the start.
     pub(crate) tick: u64,
-    /// The last number that `next_number` returned.
+    /// The most recently allocated request number. Each proposal, read and operator request gets its own.
     number: u64,
     /// The state of the random number generator for pauses between retries. Safety does not depend on it.
     jitter: u64,
@@ -84,8 +84,7 @@ pub struct Replica {
     pub(crate) timer: Timer,
     /// The peers that have accepted a connection from this process, each with the start number that this node sent in that handshake.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// A peer can report a newer start number of this node (`Input::OlderStart`). This node then marks its data folder as outdated. This field is the
-    /// highest start number that has caused such a mark.
+    /// The highest `known` start number from `Input::OlderStart` that has made this node mark its data folder as outdated.
     marked_for: u64,
     /// Unanswered requests of operators.
     pub(crate) operators: Callers<ClusterCall>,
@@ -281,7 +280,7 @@ impl Replica {
         self.proposals.bytes
     }
 
-    /// Counters since the start.
+    /// The replica's metrics, counted since the process started.
     pub fn metrics(&self) -> &ReplicaMetrics {
         &self.metrics
     }
@@ -329,16 +328,15 @@ impl Replica {
         self.effects.push(Effect::Send { to, message });
     }
 
-    /// Handles a peer that refuses the connection because it has seen a newer start of this node. `known` is the number of that start. Either this
-    /// node runs on an older copy of its data folder, or a second process has started on a copy.
+    /// Handles a peer that refuses the connection because it has seen a newer start of this node, with the start number `known`. Either this node
+    /// runs on an older copy of its data folder, or a second process has started on a copy.
     ///
-    /// The node reacts in two steps:
-    /// 1. On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged. The peer keeps refusing.
-    /// 2. Once the mark is durable, the node acts on the next refusal. If the peer accepted this process earlier, a second process has replaced it,
-    ///    so this process stops. Otherwise this process takes a start number above `known`.
+    /// 1. On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged.
+    /// 2. The next refusal after the mark is durable decides. If the peer accepted this process earlier, a second process has replaced it, and this
+    ///    process stops. If not, this process takes a start number above `known`.
     ///
-    /// Between the two steps, the node may catch up with the leader, which clears the mark. The next refusal with the same `known` still leads to
-    /// step 2. Otherwise the node could repeat step 1 for ever.
+    /// Catching up with the leader clears the mark. A refusal with the same `known` then still leads to step 2, so that the node does not repeat step
+    /// 1 for ever.
     fn on_older_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;

@@ -24,7 +24,8 @@ pub enum CommandKind {
     /// A command for the application's state machine.
     #[default]
     User,
-    /// Opens the session of the request id, whose sequence must be 0. Opening an open session changes nothing.
+    /// Opens a client session. The command's request id names the session and must have sequence 0. A session that is already open stays open and
+    /// keeps its replies.
     OpenSession,
     /// Raises the feature level to the level in the body (four bytes, `Level::to_bytes`). Only leaders propose this command.
     RaiseLevel,

@@ -55,8 +55,8 @@ impl Default for SessionLimits {
 pub enum Kept {
     /// The encoded reply.
     Reply(Arc<[u8]>),
-    /// The command did not decode, or its entry is skipped. The reason is not kept: two binaries may word it differently, and the tables must be
-    /// equal on all nodes.
+    /// The command could not be decoded, or an operator had its entry skipped. The error text is not stored: it may differ between releases, and all
+    /// nodes must store the same answer.
     Malformed,
 }
 
@@ -78,7 +78,7 @@ pub struct Sessions {
     pub(crate) keys: SharedMap<Bytes, Answer>,
     /// The request keys, oldest first, each with the cluster uptime at which it was logged. Invariant: holds each key of `keys` once.
     pub(crate) keys_by_age: SharedQueue<(u64, Bytes)>,
-    /// The cluster uptime since which the key table is complete: no request key that was logged at or after this time was evicted.
+    /// A threshold on the cluster's uptime clock. Every request key that was logged at or after this threshold is still stored.
     pub(crate) keys_since_ms: u64,
     /// The bytes of all keys and their replies.
     keys_bytes: usize,
@@ -93,7 +93,7 @@ pub(crate) struct Session {
     pub(crate) floor: u64,
     /// The replies by sequence. Invariant: all are above `floor`.
     pub(crate) answers: SharedMap<u64, Answer>,
-    /// The bytes of the replies.
+    /// The total size of this session's stored replies, in bytes.
     bytes: usize,
 }
 

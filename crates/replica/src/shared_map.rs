@@ -66,7 +66,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             }
             return None;
         }
-        // The new key is the lowest. The entry goes into the first chunk, or a new one if that is full; the chunk is stored under the new key.
+        // `key` is the new minimum of the map. Insert it into the first chunk, or into a new chunk if the first is full. `key` becomes the lower
+        // bound of that chunk.
         let mut first = self.chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
         if first.len() < CHUNK_LEN_MAX {
             Arc::make_mut(&mut first).push_front((key.clone(), value));

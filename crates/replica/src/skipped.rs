@@ -9,8 +9,8 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::hash::mix_bytes;
 
-/// The name of an entry: `term:index:checksum`, with a checksum of its command. A node that panics in `apply` prints this name. The checksum
-/// cannot be guessed, so a typing error never skips another entry.
+/// Names a log entry that an operator wants skipped because its command makes `apply` panic. The panic message shows the name as
+/// `term:index:checksum`, and the operator copies it. The checksum of the command ensures that a typing error does not select a different entry.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct SkippedEntry {
     id: EntryId,

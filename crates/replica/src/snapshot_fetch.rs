@@ -129,7 +129,7 @@ impl Fetcher {
         Some(fetch)
     }
 
-    /// The supplier does not have the snapshot any more.
+    /// Ends an unfinished download of the snapshot `last` from node `from`, because that node no longer has the snapshot.
     pub(crate) fn on_gone(&mut self, from: NodeId, last: EntryId) {
         self.fetch.take_if(|fetch| fetch.source == from && fetch.last == last && !fetch.whole);
     }
@@ -143,7 +143,7 @@ impl Fetcher {
         }
         fetch.heard_tick = tick;
         fetch.retries += 1;
-        // Do not request the snapshot pieces below `come` again: they have arrived, even if they are not on disk yet.
+        // Request again only from the first missing snapshot piece onward. The earlier pieces have arrived, even if they are not on disk yet.
         fetch.asked = fetch.come;
         if fetch.retries > RETRIES_MAX {
             self.fetch = None;
@@ -236,5 +236,5 @@ impl Supplier {
 const RETRIES_MAX: u64 = 3;
 /// The maximum number of queued requests for snapshot pieces from one peer, so that one peer cannot fill the queue that all peers share.
 const ASKS_OF_PEER_MAX: usize = 32;
-/// The most pieces that are read at the same time. They stay in memory until they are sent.
+/// The maximum number of snapshot pieces that are read from disk at the same time. Each piece stays in memory until it is sent.
 const READS_MAX: usize = 4;

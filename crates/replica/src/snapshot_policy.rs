@@ -24,7 +24,7 @@ pub(crate) struct SnapshotPolicy {
     snapshot_bytes: u64,
     /// Bytes of entries that were handed to the applier since the start.
     handed_bytes: u64,
-    /// The value of `handed_bytes` when the newest snapshot was taken.
+    /// The total size of the entries that the applier had received when the newest snapshot was taken. The log's growth is measured from this value.
     taken_bytes: u64,
     entries: u64,
     /// The recent snapshots, oldest first: the last entry of each, and `handed_bytes` at its creation. Invariant: at most `MARKS_LEN_MAX` snapshots.

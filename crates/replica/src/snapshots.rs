@@ -57,7 +57,8 @@ impl Replica {
                 self.send(source, PeerMessage::SnapshotAsk { last, piece });
             }
             let due = self.fetch_told_tick + self.config.snapshot_retry_ticks <= self.tick;
-            // Never send `SnapshotFetching` to this node itself: peers may repair its log while it fetches a snapshot, and then it can become the leader.
+            // The leader can be this node itself, if peers have repaired its log during the snapshot download. A node must not send
+            // `SnapshotFetching` to itself.
             let is_elsewhere = |leader: &NodeId| *leader != source && *leader != self.raft.node();
             if let Some(leader) = self.raft.leader().filter(is_elsewhere)
                 && due

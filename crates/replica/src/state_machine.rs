@@ -15,8 +15,10 @@ pub trait StateMachine: Send + 'static {
     /// The type of answers to commands.
     type Reply: Codec;
 
-    /// The highest feature level that this binary understands, at least 1. A release that changes how `apply` treats a command raises it by one,
-    /// and keeps the old behaviour while [`Context::level`] is lower. Then it can run in one cluster with the release before it.
+    /// The highest feature level that this binary understands, at least 1.
+    ///
+    /// If a new release changes how `apply` treats a command, raise this number by one. Keep the old behaviour while [`Context::level`] is below the
+    /// new number. The old and the new release can then run in the same cluster.
     fn feature_level_max(&self) -> u16 {
         FEATURE_LEVEL_MIN
     }
@@ -60,10 +62,10 @@ pub trait StateMachine: Send + 'static {
     /// timer would still be due.
     fn wake(&mut self, _context: &Context) {}
 
-    /// A consistent copy or view of the state. Another thread writes it while `apply` continues.
+    /// Returns a consistent copy or view of the state. Another thread saves this snapshot to disk while `apply` continues.
     ///
-    /// `level` is the feature level of the cluster. Members of an older release may get this snapshot while the level is lower than
-    /// [`feature_level_max`](Self::feature_level_max). So write it in a form that a binary of this level can read.
+    /// `level` is the feature level of the cluster. While it is lower than [`feature_level_max`](Self::feature_level_max), members that run an older
+    /// release may get this snapshot. So use a format that a binary of feature level `level` can read.
     fn snapshot(&self, level: u16) -> Snapshot;
 
     /// Replaces the state by one that `snapshot` wrote.

@@ -31,7 +31,7 @@ pub struct ReplicaStatus {
     pub level: Level,
     /// How late the timer of the state machine is, in milliseconds. 0 if it is not due, or if this node does not lead.
     pub timer_late_ms: u64,
-    /// Counters since the start.
+    /// The replica's metrics, counted since the process started.
     pub metrics: ReplicaMetrics,
 }
 
@@ -101,7 +101,7 @@ pub struct ReplicaMetrics {
 pub struct Histogram {
     /// The number of durations in each bucket.
     pub buckets: [u64; Histogram::BUCKETS],
-    /// The sum of all durations, in microseconds.
+    /// The sum of all durations that were added to this histogram, in microseconds.
     pub sum_us: u64,
 }
 

@@ -34,7 +34,8 @@ impl Replica {
         self.operators.insert(number, asker, call, self.tick, deadline);
     }
 
-    /// Sends the due cluster requests to the leader, or passes them to the Raft core if this node leads.
+    /// Sends queued operator requests (leadership transfers and membership changes) to the leader once they are due. If this node leads, passes them
+    /// to its own Raft core.
     pub(crate) fn send_cluster_requests(&mut self) {
         let Some(leader) = self.raft.leader() else {
             if self.is_removed() {

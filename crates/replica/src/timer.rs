@@ -15,8 +15,8 @@ use crate::request::CommandKind;
 pub(crate) struct Timer {
     /// When the state machine wants to be woken, as of the last batch that was applied. In milliseconds since 1970.
     wake_at_ms: Option<u64>,
-    /// The wake entry that was proposed and is not applied yet: its proposal number, and its index once it is appended. There is at most one. `None`
-    /// after a change of the leadership, because the entry may be lost.
+    /// The pending proposal that fires the state machine's timer: its proposal number, and its log index once it is appended. Reset to `None` when
+    /// the entry is applied. Also reset when the leadership changes, because the entry may be lost.
     pub(crate) wake: Option<(u64, Option<Index>)>,
     /// If a proposal to fire the state machine's timer was refused, the leader waits until this tick before it tries again.
     not_before: u64,

@@ -1,5 +1,5 @@
-//! Records on the leader which nodes have persisted the entry of a traced proposal, and when it is committed. For a proposal with a trace context,
-//! recording continues after the caller is answered, because the slowest node often acknowledges later.
+//! Tracing of proposals on the leader. The leader records which nodes have persisted a proposal's entry, and when the entry is committed. For a
+//! proposal with a trace context, recording continues after the caller is answered, because the slowest node often acknowledges later.
 
 use quorate_core::status::Status;
 use quorate_core::types::{EntryId, NodeId};

@@ -25,7 +25,7 @@ impl Writer {
         self
     }
 
-    /// Appends the number of a variant.
+    /// Appends a one-byte enum tag to the message.
     pub(crate) fn variant(&mut self, number: u8) -> &mut Writer {
         self.0.put_u8(number);
         self

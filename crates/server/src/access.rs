@@ -209,7 +209,7 @@ fn unauthenticated(detail: &str) -> Failure {
 }
 
 const NO_CREDENTIALS: &str = "this node answers clients that show a certificate or a token";
-/// The routes that any client certificate may read while the node cannot find out its roles, for example without a leader.
+/// Any client with a certificate may read these routes while the node cannot look up the client's roles, for example when there is no leader.
 /// Operators need these routes to diagnose such an outage.
 const DIAGNOSIS: [&str; 3] = ["/v1/cluster", "/metrics", "/v1/access"];
 const SCHEME: &str = "Bearer ";

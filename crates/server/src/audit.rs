@@ -1,4 +1,4 @@
-//! The audit log (log target `audit`): at most one line for each request that is denied, or that needs the role definer or operator.
+//! The audit log (log target `audit`). It records denied requests, and requests that need the `definer` or `operator` role. Each request gets at most one line.
 //!
 //! A client without rights can send any number of requests, so the number of lines is limited. Denied and allowed requests have separate limits, so
 //! that a flood of denials does not hide a change.

@@ -146,7 +146,7 @@ async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
 
 /// The media type of the requests and the answers.
 pub(crate) const MEDIA_TYPE: &str = "application/x-ndjson";
-/// The maximum number of lines that are parsed before they go to the node.
+/// The server parses the lines of a batch request in groups, and sends each group to the node. This is the maximum number of lines in a group.
 const LINES_TOGETHER_MAX: usize = 256;
 /// The maximum number of response chunks that are buffered for the client.
 const PARTS_LEN_MAX: usize = 4;

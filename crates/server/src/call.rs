@@ -273,7 +273,7 @@ impl Call {
         Ok(WriteHeaders { request_id, age: Duration::from_millis(age_ms), actor, trace: self.trace.clone() })
     }
 
-    /// Refuses a caller without the role operator for `machine`. `what` describes the request for the error message.
+    /// Refuses a caller that lacks the `operator` role for `machine`. `what` describes the request in the error message.
     pub(crate) fn needs_operator(&self, machine: &str, what: &str) -> Result<(), Failure> {
         match self.caller.as_ref().filter(|caller| !caller.may(Role::Operator, Some(machine))) {
             None => Ok(()),

@@ -357,7 +357,7 @@ impl ServerConfig {
                 faults.push(format!("{key}: {what}"));
             }
         }
-        // A connection can count on at most half of `http_bytes_max`, and the largest body must fit into that share.
+        // One connection may get only about half of `http_bytes_max`. The largest request body must fit into that half, with a margin.
         if self.limits.http_bytes_max / 4 < self.limits.body_bytes_max {
             faults.push(
                 "limits.http_bytes_max: it must be at least four times limits.body_bytes_max".to_owned(),

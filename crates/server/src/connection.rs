@@ -30,7 +30,7 @@ pub(crate) struct Connection {
     state: Mutex<State>,
 }
 
-/// How a client may use the server.
+/// Whether the client of a connection must authenticate.
 #[derive(Clone, Debug)]
 pub(crate) enum Access {
     /// The server has no certificates: all clients may do everything.
@@ -59,7 +59,7 @@ pub(crate) struct Held {
     bytes: usize,
 }
 
-/// One request, from its head until its answer is written.
+/// Tracks one open HTTP request and its reserved memory. A request is open from the arrival of its headers until its answer is written.
 #[derive(Debug)]
 pub(crate) struct Exchange {
     held: Held,

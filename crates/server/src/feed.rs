@@ -36,7 +36,7 @@ enum State {
     Nothing,
 }
 
-/// The reason why a reader ends.
+/// The reason why a reader of the change feed gets no more events.
 #[derive(Debug)]
 pub(crate) enum End {
     /// The change feed has already evicted the next event that the reader needs.

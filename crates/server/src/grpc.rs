@@ -106,7 +106,7 @@ pub(crate) async fn answer(app: App, connection: Arc<Connection>, request: Reque
         }
         None => Status::unimplemented("this server has the service quorate.v1.Quorate").into_http(),
     };
-    // The body holds `exchange`, so that the connection does not count as idle before the answer has ended.
+    // The connection does not count as idle while `exchange` exists. Move `exchange` into the response body, so that it lives as long as the body.
     answered.map(|body| Body::new(body.map_frame(move |frame| (frame, &exchange).0))).into_response()
 }
 
@@ -694,7 +694,7 @@ mod tests {
         status: i32,
     }
 
-    /// `cargo xtask proto` runs this test with `QUORATE_PROTO_UPDATE`.
+    /// If `QUORATE_PROTO_UPDATE` is set, this test regenerates `quorate.bin` from `quorate.proto`. `cargo xtask proto` runs the test in that way.
     #[test]
     fn the_descriptor_is_that_of_the_source() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");

@@ -63,8 +63,7 @@ pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
-    // `App::place` validates the hook's start position (`from`) in the change feed. It also starts the feed if necessary, so call it even without
-    // `from`. The hook stores the hash that identifies the feed, and only a started feed has this hash.
+    // Call `App::place` even if `from` is `None`: besides validating `from`, it starts the change feed if necessary. `feed_word` below needs a started feed.
     let place = app.place(from).await?;
     let place = from.map(|_| place);
     let cluster = app.feed_word().await;

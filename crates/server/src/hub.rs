@@ -22,7 +22,7 @@ pub(crate) struct Hub {
 struct Readers {
     /// Whether the task that distributes the feed's events is running. The task ends when the feed has no readers.
     is_running: bool,
-    /// The feed position up to which the hub has distributed all events to its subscribers.
+    /// All events up to this position in the change feed have been distributed to the readers.
     through: Place,
     /// Readers of one instance, by machine and id.
     of_instances: HashMap<(String, String), Vec<Subscription>>,

@@ -42,16 +42,15 @@ pub(crate) struct Intake {
 pub(crate) struct Answers {
     lanes: Arc<Lanes>,
     slots: mpsc::Receiver<Slot>,
-    /// The oldest unanswered line of the batch request. The tuple holds the key of the line's queue in `Lanes`, the line's proposal and the line's
-    /// memory reservation.
+    /// The proposal whose answer the client gets next. The fields are: its key in `Lanes`, the sent proposal, and its memory reservation.
     current: Option<(u64, Sent, Held)>,
 }
 
-/// A line of a batch request in the queue that keeps the answers in order.
+/// A placeholder for the answer to one proposal of a batch request. The slots are queued, so that the answers have the same order as the proposals.
 enum Slot {
     /// The answer to a line of a batch request that the server refused without proposing it.
     Answered(Box<BatchAnswer>),
-    /// An unanswered line of a batch request. The fields are the key of the line's queue in `Lanes` and the line's memory reservation.
+    /// A proposal that has no answer yet. The `u64` is its key in `Lanes`. `Held` is its memory reservation.
     Open(u64, Held),
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn set_level(call: Call) -> Result<Response, Failure> {
     };
     // Write the audit message before changing the log level, because the new log level may filter the message out.
     tracing::error!(target: "audit", level, before, "the level of the log changes");
-    // The reload fails only if the `tracing` subscriber no longer exists.
+    // Replacing the log filter fails only if the `tracing` subscriber no longer exists.
     let _ = handle.reload(filter);
     Ok(json(200, &LogLevelSet { level, before }))
 }

@@ -75,7 +75,7 @@ pub(crate) async fn revoke_key(app: App, call: Call) -> Result<Response, Failure
     change_key(&app, &call, None).await
 }
 
-/// Sets or removes the public key of a principal. Roles do not change, so this cannot remove the last operator.
+/// Sets or removes the public key of a principal. The principal keeps its roles, so the check that protects the last operator is not needed.
 async fn change_key(app: &App, call: &Call, key: Option<PublicKey>) -> Result<Response, Failure> {
     let name = call.path("name");
     submit(app, call, name.clone(), AccessChange::Key { name, key }, true).await
@@ -90,8 +90,8 @@ fn first_operator(call: &Call) -> String {
     )
 }
 
-/// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes.
-/// `operates`: whether the principal has the role operator after the change.
+/// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes. `operates` is true if the principal has the
+/// `operator` role after the change.
 async fn submit(
     app: &App,
     call: &Call,

@@ -129,7 +129,7 @@ impl Failure {
         failure
     }
 
-    /// A failed query of the registry.
+    /// Converts the error of a state machine query into an error answer for the client.
     pub(crate) fn query(error: &QueryError) -> Failure {
         let (code, hint) = match error {
             QueryError::UnknownMachine { .. } => {

@@ -27,7 +27,7 @@ use crate::app::App;
 use crate::config::{ConfigError, ServerConfig};
 use crate::hooks;
 
-/// Starts servers.
+/// The entry point of this crate: call `Server::start` to run a Quorate node with its HTTP API.
 pub struct Server;
 
 /// Sockets that are already bound. The server uses them instead of the listen addresses in the settings.
@@ -65,7 +65,7 @@ pub enum StartError {
         side: &'static str,
         /// The address that could not be bound.
         address: String,
-        /// The name of the setting that contains the address.
+        /// The name of the setting that specifies the socket's listen address.
         setting: &'static str,
         /// The error of the operating system.
         source: io::Error,

@@ -30,8 +30,10 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
     let take = Take { machine: machine.clone(), state, event, condition, data, roles };
     let (line, actor) = (app.lines.of(&machine, &take.state), call.write_headers()?.actor);
-    // A `take` that waits may make several proposals, each with its own request id. If the client retries the call, one of them may have taken an
-    // instance already. So a possible retry (`is_repeated`) sends the same proposals again, to get their stored replies.
+    // A `take` call may make several proposals. Their request ids are derived from the call's request id, so a retry of the call uses the same ids.
+    //
+    // If this call may be a retry (`is_repeated`), it first repeats these proposals to get their stored replies. One of the replies may already
+    // contain an instance for this client.
     let (waits, first) = (!wait.is_zero(), call.number::<u64>("after")?);
     let is_repeated = call.write_headers()?.request_id.is_some()
         && (first.is_none() || call.header(QUORATE_AGE_MS)? != Some("0"));
@@ -159,7 +161,7 @@ pub(crate) async fn delete(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(deletion.meaning().status, &deletion))
 }
 
-/// The minimum pause between two checks for an available instance.
+/// The minimum pause between two checks for an instance that matches a `take` request.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
-/// How long a waiting call waits for a new log entry before it checks for an available instance anyway.
+/// A waiting `take` request checks again for a matching instance after this time, even if no new log entry was applied.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);

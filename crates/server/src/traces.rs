@@ -95,7 +95,7 @@ impl Tracer {
         Tracer { settings, untraced: AtomicU64::new(0), spans: broadcast::Sender::new(spans_len_max) }
     }
 
-    /// The spans of all exported requests from now on.
+    /// Subscribes to the request spans that should be exported to the trace collector. The receiver gets only spans that end after this call.
     #[cfg(feature = "otlp")]
     pub(crate) fn spans(&self) -> broadcast::Receiver<RequestSpan> {
         self.spans.subscribe()

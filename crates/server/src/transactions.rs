@@ -17,7 +17,7 @@ use crate::caller::Caller;
 use crate::problem::{Failure, json};
 use crate::translate;
 
-/// Handles a transaction.
+/// Handles `POST /v1/transactions`: applies either all steps in the request or none.
 pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let Transaction { steps } = call.json()?;

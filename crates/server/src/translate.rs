@@ -87,7 +87,7 @@ pub(crate) fn strange_reply() -> Failure {
     Failure::internal(Fate::Applied)
 }
 
-/// Checks a command before it is proposed. A malformed command gives the outer error; a command that is too large gives a rejection.
+/// Checks a command before it is proposed. Returns `Err(failure)` if the command is malformed, and `Ok(Err(rejection))` if it is too large.
 pub(crate) fn check(command: &Command) -> Result<Result<(), Rejection>, Failure> {
     match command.check() {
         Ok(()) => Ok(Ok(())),

@@ -48,7 +48,7 @@ async fn send(
     mut held: Held,
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) {
-    // The first lines tell the client its position, and that the connection works.
+    // Begin the response by sending the client its current position in the change feed. This also shows the client that the connection works.
     let mut part = format!("retry: 1000\nid: {}\n\n", app.position(reader.place));
     let mut beat = tokio::time::interval(BEAT);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -98,7 +98,7 @@ async fn send(
     }
 }
 
-/// Whether the caller has the role reader for the machine of the event.
+/// Whether the caller may read `event`. This needs the `reader` role for the event's machine.
 pub(crate) fn may_read(caller: Option<&Caller>, event: &FeedEvent) -> bool {
     caller.is_none_or(|caller| caller.may(Role::Reader, Some(&event.machine)))
 }

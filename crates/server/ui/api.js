@@ -1,4 +1,4 @@
-// The HTTP interface of the node, with the rights of the user. docs/http.md describes it.
+// Calls the node's HTTP API (see docs/http.md). If the user of this page has signed in with a token, each request carries that token.
 
 const headers = (more = {}) => {
   const token = sessionStorage.getItem("quorate-token");
@@ -8,7 +8,7 @@ const headers = (more = {}) => {
 /** The user has to sign in. */
 export class Refused extends Error {}
 
-/** There is no answer now, but there may be one soon. */
+/** A temporary error: the node did not answer, or cannot serve the request now. A retry may succeed. */
 class Missing extends Error {}
 
 export const pause = (ms) => new Promise((done) => setTimeout(done, ms));

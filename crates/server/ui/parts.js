@@ -3,7 +3,7 @@
 export const main = document.querySelector("#main");
 const notice = document.querySelector("#notice");
 
-/** Makes an element. Texts are never read as HTML. */
+/** Creates a DOM element. Strings in `children` are inserted as plain text, never as HTML. */
 export function make(name, attributes = {}, ...children) {
   const element = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {

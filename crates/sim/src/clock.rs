@@ -16,7 +16,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock that runs at this rate from the beginning of the run.
+    /// Creates a clock that runs from the start of the simulation. `per_mille` is its rate; 1000 is an accurate clock.
     pub(crate) fn new(per_mille: u64) -> Clock {
         assert!(per_mille > 0, "a clock that stands still never starts an election");
         Clock { per_mille, shown_us: 0, since_us: 0 }
@@ -27,7 +27,7 @@ impl Clock {
         self.shown_us + now_us.saturating_sub(self.since_us) * self.per_mille / 1000
     }
 
-    /// The first true time at which the clock shows `shown_us`.
+    /// The earliest simulation time at which this clock shows `shown_us`.
     fn when(&self, shown_us: u64) -> u64 {
         self.since_us + (shown_us.saturating_sub(self.shown_us) * 1000).div_ceil(self.per_mille)
     }
@@ -147,7 +147,7 @@ mod tests {
         let mut timer = Timer::start(life, clock, 0);
         timer.set_deadline(&mut scene, 20);
         assert_eq!(next_due(&mut scene, &mut timer), (20, 200_000));
-        // Set the timer to 5 ticks, and then postpone it. The timer's alarm still rings at the old time, as intended, and the timer then sets a new alarm.
+        // Set a deadline of 5 ticks, and then postpone it. Only the new deadline may be reported as due.
         timer.set_deadline(&mut scene, 5);
         assert_eq!(timer.take_ticks(235_000), 3);
         timer.set_deadline(&mut scene, 10);

@@ -135,7 +135,7 @@ pub fn read(folder: &Path) -> Result<Vec<Page>, String> {
     paths.iter().map(page).collect()
 }
 
-/// The corpus folder in the source tree from which this crate was built.
+/// The default folder of the corpus (the saved runs that once failed): `corpus` in this crate's source folder.
 pub fn default_folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }

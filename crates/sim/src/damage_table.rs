@@ -23,7 +23,7 @@ use crate::rot::Rot;
 use crate::scene::Scene;
 use crate::trace::{Trace, TraceMode};
 
-/// The number of damage patterns: each of the twelve copies of entries is damaged or intact.
+/// The number of damage patterns. Three nodes each store four entries, and each of these twelve copies is either damaged or intact.
 pub const PATTERNS: u16 = 1 << (NODES * ENTRIES);
 
 /// The results of all damage patterns with the same number of damaged copies.

@@ -52,12 +52,12 @@ impl Diagram {
         self.push(at_us, Step::Node { node, what });
     }
 
-    /// Adds a row for a client's request or response.
+    /// Adds a row to the sequence diagram for a client's request or response.
     pub fn client(&mut self, at_us: u64, what: String) {
         self.push(at_us, Step::Client { what });
     }
 
-    /// Adds a row across all nodes, for an event such as a fault.
+    /// Adds a row to the sequence diagram for an event such as a fault. The row spans the columns of all nodes.
     pub fn world(&mut self, at_us: u64, what: String) {
         self.push(at_us, Step::World { what });
     }
@@ -178,7 +178,7 @@ const COLUMN_WIDTH: usize = 22;
 const TIME_WIDTH: usize = 14;
 /// The maximum number of steps that the diagram keeps.
 const STEPS_LEN_MAX: usize = 4_000;
-/// The longest sequence of heartbeat rows that is drawn without being collapsed.
+/// The sequence diagram collapses consecutive heartbeat rows if there are more than this many.
 const QUIET_ROWS_MAX: usize = 6;
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub enum Fault {
     SyncLie,
     /// The disk is full: no file can be created, preallocated or extended. Writes into preallocated space succeed.
     Full,
-    /// A read fails.
+    /// A read from the disk returns an I/O error.
     ReadError,
     /// One bit of a write is stored wrongly.
     BitFlip,
@@ -47,7 +47,7 @@ pub enum Fault {
     Misdirect,
     /// A read returns the bytes of other sectors of the file.
     MisdirectRead,
-    /// A write fails after its first sectors were written, because a system copies page by page.
+    /// A write stores only its first sectors, and then fails.
     ShortWrite,
     /// The file system is read-only; earlier writes can still be synced.
     ReadOnly,
@@ -435,7 +435,7 @@ impl State {
         }
     }
 
-    /// Whether this fault occurs at this operation.
+    /// Decides whether to inject `fault` into the current disk operation.
     fn faulty(&mut self, fault: Fault) -> bool {
         if self.due.is_empty() && self.rates.is_empty() {
             return false;
@@ -472,7 +472,7 @@ impl State {
         from
     }
 
-    /// The offset and the bytes that the disk stores for a write when it flips bits or misdirects writes.
+    /// Returns the offset and the bytes that a write really stores. An injected fault may flip a bit or change the offset.
     fn distort(&mut self, inode: usize, mut offset: usize, bytes: &[u8]) -> (usize, Vec<u8>) {
         let mut bytes = bytes.to_vec();
         if self.faulty(Fault::BitFlip) && !bytes.is_empty() {

@@ -19,7 +19,7 @@ pub(crate) struct Connections {
     pub(crate) newer_from: u64,
     /// The peers that are connected to the newer of two processes with the same node id. All other peers are connected to the older process.
     pub(crate) moved: BTreeSet<NodeId>,
-    /// The peers that the newer of two processes with the same node id cannot reach before the time `reached_us`.
+    /// The peers that the node's newer process cannot reach until `reached_us`.
     pub(crate) unreached: BTreeSet<NodeId>,
     /// The virtual time, in microseconds, at which the peers in `unreached` become reachable.
     pub(crate) reached_us: u64,
@@ -31,7 +31,8 @@ impl Doubles {
         self.0.is_empty()
     }
 
-    /// Whether `peer` is connected with the process `life`. True for every node with a single process.
+    /// Whether `peer` is connected to the node process identified by `life`. If a node runs as two processes, each peer is connected to only one of
+    /// them. Otherwise the result is always true.
     pub(crate) fn is_linked(&self, life: Life, peer: NodeId) -> bool {
         self.0
             .get(&life.node)

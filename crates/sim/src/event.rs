@@ -14,13 +14,13 @@ pub enum Event {
     Tick(Life),
     /// A component of a running node, such as the replica, the log worker or the applier, executes its next step.
     Work(Life, Work),
-    /// A message arrives as bytes.
+    /// An encoded message from one node arrives at another node.
     Arrive {
         /// The node process that sent the message.
         from: Life,
         /// The node that receives the message.
         to: NodeId,
-        /// The kind of the frame.
+        /// The byte that identifies the message type on the network.
         kind: u8,
         /// The body of the frame.
         body: Bytes,

@@ -42,7 +42,7 @@ pub struct Faults {
     number: u64,
     /// The numbers of the faults to inject. `None`: all faults.
     only: Option<BTreeSet<u64>>,
-    /// The ambush in progress, a fault of several steps that isolates a leader with a lease.
+    /// The state of the fault `Ambush`, while it is in progress. In several steps, this fault isolates a leader that holds a lease.
     ambush: Option<Ambush>,
     scouts: Scouts,
 }

@@ -26,7 +26,7 @@ pub(crate) struct Invitation {
 }
 
 impl Invitation {
-    /// Formats a command as text. `None` is a call of `wake`.
+    /// Formats a command as text. Returns `"wake()"` if `command` is `None`.
     pub(crate) fn show(&self, command: Option<&Bytes>) -> String {
         command.map_or_else(|| "wake()".to_owned(), self.show_command)
     }

@@ -10,7 +10,7 @@ use crate::member::{Member, Store};
 use crate::rng::Rng;
 use crate::scene::Scene;
 
-/// The permanent fault of a node that is not healed.
+/// The kinds of permanent fault that a node can have.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Broken {
     /// The node is down.

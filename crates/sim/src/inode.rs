@@ -35,7 +35,7 @@ pub(crate) enum Change {
 /// What happens to an unsynced change in a crash.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// The change is kept, lost or torn at random.
+    /// The unsynced change to the file is kept, lost or partly written, at random.
     Chance,
     /// The unsynced change survives the crash.
     Kept,

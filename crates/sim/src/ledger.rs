@@ -19,7 +19,7 @@ use crate::rng::{HASH_START, hash_bytes, hash_word};
 pub struct Ledger {
     lists: BTreeMap<u32, Vec<u64>>,
     registry: Registry,
-    /// The pending timers. Each is a due time in milliseconds, and the appended list value that created the timer.
+    /// The pending timers, as pairs: the due time in milliseconds, and the `value` of the `Append` command that set the timer.
     timers: BTreeSet<(u64, u64)>,
     last: EntryId,
     fingerprint: u64,
@@ -49,7 +49,7 @@ pub struct Appended {
     pub entry: EntryId,
     /// The position of the value in the list, from 0.
     pub position: u64,
-    /// The reply of the declared machine, if the append carried a command for it.
+    /// The reply of the declared machine, if `Append::command` was set.
     pub reply: Option<Reply>,
 }
 
@@ -101,7 +101,7 @@ impl Ledger {
         self.observed.len()
     }
 
-    /// The recorded job commands and timeouts, starting at position `from`.
+    /// The commands and timeouts recorded for the check of the test state machine `jobs`, without the first `from` records.
     pub fn observed_from(&self, from: usize) -> &[Observed] {
         self.observed.get(from..).unwrap_or(&[])
     }

@@ -1,14 +1,14 @@
 //! quorate-sim: a whole cluster in one thread, driven by one seed, in virtual time.
 //!
-//! Everything that ships below the async runtime runs here unchanged: [`quorate_core::raft::Raft`] inside
-//! `quorate_replica::Replica`, the real write-ahead log over a disk that forgets unsynced data, the real applier with
-//! its sessions, and the real codec for every message. Only the switchboard, the disk and the network are replaced.
+//! The simulator runs production code unchanged: [`quorate_core::raft::Raft`] inside `quorate_replica::Replica`, the write-ahead log, the applier
+//! with its sessions, and the message codec. Only the async runtime, the disk and the network are simulated. The simulated disk can lose unsynced
+//! data in a crash.
 //!
-//! *Knows nothing of* wall clocks, threads, sockets, files (but those of its corpus), or the order of a hash map: the same seed gives
-//! the same run, line for line, on every machine. Repeat a failing run with `quorate-sim replay --seed S`.
+//! A simulated run knows nothing of wall clocks, threads, sockets, real files, or the order of a hash map. So the same seed gives exactly the same
+//! run on every machine. Repeat a failing run with `quorate-sim replay --seed S`.
 //!
 //! Reading order: [`world`] (one run from beginning to end), [`event`] (everything that can happen in a run), [`scene`] (time and the queue of
-//! events), `running` (one node, in place of the async switchboard), [`workload`] and [`faults`] (clients and faults), [`check`] (the rules).
+//! events), `running` (one node, in place of the async runtime), [`workload`] and [`faults`] (clients and faults), [`check`] (the rules).
 //!
 //! To test your own state machine, you need only [`Simulation`].
 

@@ -57,7 +57,7 @@ pub(crate) struct Options {
     minutes: Option<u64>,
     /// How many runs `shrink` may take.
     runs: u64,
-    /// How many runs `many` executes at the same time.
+    /// The number of simulations that `quorate-sim many` runs in parallel.
     threads: usize,
     all: bool,
     hits: bool,

@@ -30,7 +30,7 @@ pub(crate) mod two_processes;
 pub struct Frame {
     /// The node that sent the message.
     pub from: NodeId,
-    /// The kind of the frame.
+    /// The byte that identifies the message type on the network.
     pub kind: u8,
     /// The encoded message.
     pub body: Bytes,
@@ -77,7 +77,7 @@ pub struct Member {
 /// The condition of a node's data folder.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Store {
-    /// The data is intact. The disk has seen only crashes and errors that it reported.
+    /// The data is intact. The node may have crashed and the disk may have returned errors, but the disk had no silent fault.
     Sound,
     /// The disk has lost data that other nodes still have. The node starts, fetches the data, and becomes `Sound` again.
     Repairing,
@@ -591,7 +591,7 @@ impl Member {
         if self.store == Store::Repairing
             && !is_behind
             && !running.is_damaged()
-            // Also require that the repair is durable: a received snapshot may still wait for its sync.
+            // The repaired data must be durable too. For example, a snapshot that replaces lost data may not be synced yet.
             && !scene.checks.is_damaged(self.node)
             && !scene.checks.is_older_copy(self.node)
             && self.older.is_none()
@@ -616,7 +616,7 @@ impl Member {
         let voters = if scene.voters.contains(&self.node) { scene.voters.as_slice() } else { &[] };
         let found = store::open(&fork, voters, limits.window_bytes_max, limits.segment_bytes);
         let (base, last) = (running.log.base(), running.log.last());
-        // Take the number of damaged entries from the log. The Raft core counts an entry as repaired even if a full disk delays its write.
+        // Ask the log, not the Raft core, how many entries are damaged. The core counts an entry as repaired even while a full disk delays its write.
         let damaged = running.log.damaged().len();
         let what = match found {
             // The reopened log may begin before `base`, because only whole segments are deleted. It must not begin after `base`.

@@ -53,7 +53,7 @@ pub struct NetworkCounters {
     pub lost: u64,
     /// Messages that arrived twice.
     pub repeated: u64,
-    /// Messages that took very long.
+    /// The number of messages that took 100 times their normal delay to arrive.
     pub straggled: u64,
     /// Messages dropped because their link was cut.
     pub cut: u64,

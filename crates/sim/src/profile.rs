@@ -1,5 +1,6 @@
-//! The settings that a seed chooses before the run: the cluster size, the limits that get extreme values, and the enabled classes of
-//! fault with their rates. This is swarm testing: many runs with some faults each explore more than runs with all faults.
+//! The settings that a seed chooses before the run: the cluster size, the limits that get extreme values, and the enabled classes of fault with their rates.
+//!
+//! Each run enables only a random subset of the faults (swarm testing). This explores more behaviours than enabling all faults in every run.
 
 use quorate_core::config::PRIORITY_MAX;
 use quorate_core::types::NodeId;
@@ -58,7 +59,7 @@ pub struct Limits {
     pub pending_bytes_max: usize,
     /// The maximum bytes of recent log entries that a node keeps in memory.
     pub window_bytes_max: usize,
-    /// Bytes of a log segment.
+    /// The size of a log segment, in bytes.
     pub segment_bytes: u64,
     /// The size limit for one batch of entries given to the applier, in bytes.
     pub apply_batch_bytes_max: usize,
@@ -85,7 +86,7 @@ pub struct Limits {
 /// The settings for leader leases. Each node measures leases with a monotonic clock, which is separate from the clock that drives its ticks.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Leases {
-    /// The bound on clock drift, in percent; 0: no leases. The monotonic clocks of no two nodes differ by more.
+    /// The maximum difference between the rates of any two nodes' monotonic clocks, in percent. 0 disables leases.
     pub drift_percent: u64,
     /// The id of a node that runs without leases although the other nodes use them; 0: no such node.
     pub without: u64,
@@ -98,7 +99,7 @@ pub struct Faults {
     pub pause_us: u64,
     /// The relative frequency of each class of fault, in the order of [`CLASSES`].
     pub weights: Vec<u64>,
-    /// Messages lost, of 1,000.
+    /// The probability that the network drops a message, in thousandths.
     pub loss_per_mille: u64,
     /// The probability that the network duplicates a message, in thousandths.
     pub repeat_per_mille: u64,
@@ -529,7 +530,7 @@ const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 fn draw_weight(class: Class, rng: &mut Rng, ambush: u64) -> u64 {
     match class {
         Class::Ambush => ambush,
-        // The weight (relative frequency) of these three fault classes is chosen later, with separate random generators.
+        // `Hostile`, `Absence` and `ForeignLog` get their weights later, from separate random generators.
         Class::Hostile | Class::Absence | Class::ForeignLog => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }

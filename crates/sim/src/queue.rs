@@ -109,7 +109,7 @@ impl Queue {
         if ahead != 0 {
             return Some(begin + ahead.trailing_zeros() as usize);
         }
-        // The ring wraps around, so the first word of the bitmap is checked again at the end, for its bits before `begin`.
+        // Search the following words of the bitmap `filled`, wrapping around. The last step returns to the starting word, to check its bits before `begin`.
         (1..=WORDS).map(|step| (word + step) % WORDS).find_map(|word| {
             let bits = self.filled[word];
             (bits != 0).then(|| word * 64 + bits.trailing_zeros() as usize)

@@ -66,7 +66,7 @@ pub enum ResponseKind {
     Read {
         /// The index of the last entry that the state machine had applied when it served the read.
         saw: Index,
-        /// The length of the list.
+        /// The length of the list that the client asked to read.
         list_len: usize,
     },
 }

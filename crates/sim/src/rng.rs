@@ -1,5 +1,7 @@
-//! Random numbers that are the same on every machine for ever: SplitMix64 spreads a seed, xoshiro256** draws from it. Own code,
-//! because a generator that changes with a library's version would turn every failing seed in the corpus into another run.
+//! A pseudo-random number generator that gives the same numbers on every machine. SplitMix64 expands the seed into the initial state, and
+//! xoshiro256** generates the numbers.
+//!
+//! No library is used, because a library update could change the numbers. Saved seeds would then no longer reproduce their failures.
 
 /// A generator of pseudo-random numbers (xoshiro256**, Blackman and Vigna 2018).
 #[derive(Clone, Debug)]
@@ -71,7 +73,7 @@ impl Rng {
         half_lives * half_life + self.below(half_life + 1)
     }
 
-    /// One of the items, or `None` when there is none.
+    /// Returns a random element of `items`, or `None` if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         if items.is_empty() {
             return None;

@@ -487,8 +487,8 @@ impl Running {
     fn note_fact(&self, scene: &mut Scene, fact: &Fact) -> Result<(), Violation> {
         let node = self.life.node;
         if let Fact::Ignored { from, reason } = fact
-            // A refused message is a violation, unless an attacker impersonates its sender or its receiver. An impersonated
-            // receiver gets responses to requests that it never sent.
+            // A node must never reject a peer's message as invalid, unless a simulated attacker forges messages in the name of either node. The
+            // attacker can send invalid messages, and can cause responses to requests that the real node never sent.
             && scene.hostile.is_none_or(|hostile| hostile != *from && hostile != node)
         {
             let what = format!("{node} refuses a message of {from}: {reason}");

@@ -50,7 +50,7 @@ impl Scouts {
         member.on_request(scene, Request { name, kind: RequestKind::Read { list: SCOUTS.0 } });
     }
 
-    /// Asks this node for a new write.
+    /// Sends a new write request to the node `member`.
     pub(crate) fn write(&mut self, scene: &mut Scene, member: &mut Member) {
         let request = self.next_write();
         scene.tell(SCOUTS, || format!("-> {} append {}", member.node(), request.name.operation));
@@ -72,10 +72,10 @@ impl Scouts {
         Request { name, kind: RequestKind::Propose(envelope) }
     }
 
-    /// Handles the response to a probing read or write.
+    /// Handles the response to a test read or write that the simulator sent during a fault.
     ///
     /// # Errors
-    /// When a read returns an older state than was known before the read began.
+    /// If a read returned stale state, which violates linearizability.
     pub(crate) fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
         let operation = response.request.operation;
         match response.kind {

@@ -399,7 +399,7 @@ impl World {
             && self.members.values().any(Member::leads)
     }
 
-    /// The cluster members that the simulator made healthy when it stopped injecting faults. Excludes nodes that it has since shut down permanently.
+    /// The nodes that the simulator healed at the end of the fault phase. Nodes that have since left the cluster or shut down permanently are excluded.
     fn core_members(&self) -> Vec<NodeId> {
         let members = self.scene.checks.members();
         let runs = |node: &NodeId| members.contains(node) && !self.members[node].is_retired();

@@ -14,7 +14,7 @@ pub struct Name {
 /// The holder of a certificate.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Holder {
-    /// A node with this id.
+    /// The certificate was issued to a node. The value is the node's id.
     Node(u64),
     /// The certificate was issued to a client. The value is the client's name, such as `alice`.
     Client(String),

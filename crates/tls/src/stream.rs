@@ -11,7 +11,7 @@ use tokio_rustls::TlsStream;
 /// A connection with or without encryption. Bytes may wait in an encrypted connection until `flush` is called.
 #[derive(Debug)]
 pub enum Stream {
-    /// Without encryption.
+    /// A TCP connection without encryption.
     Plain(TcpStream),
     /// A TCP connection that is encrypted with TLS.
     Tls(Box<TlsStream<TcpStream>>),

@@ -30,12 +30,12 @@ impl ReconnectPauses {
         Duration::from_millis(self.random() % bound_ms.saturating_add(1))
     }
 
-    /// Returns to the shortest pause. Called after a connection that stayed open long enough.
+    /// Resets the reconnect backoff to its initial value. Called when a long-lived connection has ended.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }
 
-    /// Xorshift with a multiplication of the output (Marsaglia 2003, Vigna 2016): good enough to spread pauses.
+    /// Returns a pseudo-random number for the jitter of the reconnect backoff. The algorithm is xorshift* (Marsaglia 2003, Vigna 2016).
     fn random(&mut self) -> u64 {
         self.state ^= self.state >> 12;
         self.state ^= self.state << 25;

@@ -44,8 +44,7 @@ pub struct TransportConfig {
     /// A connection is closed if sent bytes get no TCP acknowledgement for this many milliseconds (Linux only). Without this limit, TCP would
     /// retransmit at growing intervals during an outage, and the connection could stall for minutes after the network is back.
     pub unacknowledged_timeout_ms: u64,
-    /// The upper bound of the first pause before a new attempt to connect, in milliseconds. It doubles with each
-    /// failure.
+    /// The initial upper bound of the random pause before a reconnect, in milliseconds. The bound doubles after each failed attempt.
     pub backoff_first_ms: u64,
     /// The largest pause between two attempts to connect, in milliseconds.
     pub backoff_max_ms: u64,

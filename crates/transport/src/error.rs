@@ -111,7 +111,7 @@ pub enum RefusalCode {
     UnknownNode,
     /// The caller's incarnation (the id of its data folder) differs from the incarnation that the called node has recorded.
     OtherIncarnation,
-    /// The called node cannot check the caller now.
+    /// An internal error prevented the accepting node from checking whether the connecting node is a known member.
     Unanswered,
     /// The called node has seen a more recent start of the calling node. `Refusal::known_start` holds the id of that start.
     OlderStart,

@@ -24,7 +24,7 @@ use crate::frame::WIRE_VERSION_MIN;
 pub struct Hello {
     /// The oldest version of the wire format that the caller speaks.
     pub version_min: u16,
-    /// The newest version that the caller speaks.
+    /// The newest version of the wire format that the connecting node supports.
     pub version_max: u16,
     /// The identity of the caller.
     pub from: Identity,
@@ -40,9 +40,9 @@ pub struct Hello {
 /// delays a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Messages that must arrive soon.
+    /// The connection for latency-sensitive messages, such as heartbeats and votes.
     Messages,
-    /// Large transfers that may wait.
+    /// The connection for large transfers that are not urgent, such as snapshots.
     Bulk,
 }
 
@@ -60,7 +60,7 @@ pub struct Welcome {
 /// The answer of the called node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The caller may send frames.
+    /// The handshake is accepted. The connecting node can now send frames.
     Welcome(Welcome),
     /// The called node refuses the handshake and closes the connection.
     Refused(Refusal),

@@ -172,7 +172,8 @@ struct ListenerState {
     counts: InboundCounts,
 }
 
-/// Budgets for the bytes of waiting frames. Each connection of a member also has a budget of its own.
+/// Shared limits on the bytes of frames that were received but not yet processed. In addition to these limits, each connection from a cluster member
+/// has its own limit.
 #[derive(Debug)]
 struct InboundBudgets {
     /// The byte budget that all connections share.
@@ -482,7 +483,7 @@ impl ListenerState {
         }
     }
 
-    /// The answer to a caller. A refusal comes with the details for this node's log.
+    /// Accepts or refuses the handshake of a connecting node. The `String` in the error holds details for this node's diagnostic log.
     async fn judge(&self, hello: &Hello) -> Result<Welcome, (Refusal, String)> {
         let identity = self.endpoint.identity_for(hello.from.node);
         let version = hello.judge(&identity, self.endpoint.config.wire_version_max);

@@ -26,7 +26,7 @@ use crate::handshake::{Answer, Hello, Lane, Welcome, read_message};
 use crate::socket;
 use crate::task::{self, Task};
 
-/// A change of a link, for the core.
+/// Reports that the connection to a peer was established, refused or lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LinkEvent {
     /// The link is connected. Frames can be sent.
@@ -510,7 +510,7 @@ async fn write_all(
     }
 }
 
-/// How many addresses of one name are tried.
+/// The maximum number of IP addresses to try when connecting to a peer's host name.
 const ADDRESSES_MAX: usize = 8;
 
 /// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of the queue.

@@ -54,7 +54,7 @@ impl Writers {
         Writers { stop, writes, tasks }
     }
 
-    /// The number of writes that ended after `since`, and the longest of them.
+    /// Returns the number of writes that ended after `since`, and their maximum latency.
     fn since(&self, since: Instant) -> (usize, Duration) {
         let writes = self.writes.lock().expect("no writer panics");
         let ended = writes.iter().filter(|(ended, _)| *ended >= since);

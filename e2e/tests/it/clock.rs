@@ -15,7 +15,7 @@ use crate::load::{Load, connect_patiently};
 /// delays of a slow test machine.
 const APART: Duration = Duration::from_secs(60);
 
-/// All changes of all instances, in the order of the log. The load continues, so an instance may not exist yet.
+/// Returns all changes of all instances, in log order. Skips an instance if its creation has not completed yet.
 async fn log_of(cluster: &Cluster, load: &Load) -> Vec<Change> {
     let client = connect_patiently(&cluster.endpoint(0));
     let mut log = Vec::new();
@@ -26,7 +26,7 @@ async fn log_of(cluster: &Cluster, load: &Load) -> Vec<Change> {
     log
 }
 
-/// Sets the clocks of these nodes to this many hours after the system time. Then the leader is killed, another node leads, and the old leader returns.
+/// Sets the clocks of `nodes` ahead of the system time by `hours`. Then kills the leader, waits until writes succeed again, and restarts the killed node.
 async fn jump(cluster: &mut Cluster, load: &Load, nodes: &[usize], hours: i32) {
     for node in nodes {
         cluster.clocks().expect("it has them").set(*node, hours).expect("it can be set");

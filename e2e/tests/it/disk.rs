@@ -58,7 +58,8 @@ async fn refuses(cluster: &Cluster, node: usize) {
     assert!(took < WAITED, "at once, not after {took:?}");
 }
 
-/// One disk is full: its node refuses writes, another node leads, and the clients of the others do not wait. With free space the same process continues.
+/// Fills the disk of one node. Checks that this node refuses writes, while another node leads and writes continue. Then frees space, and checks that
+/// the node recovers without a restart.
 async fn pauses_when_full(disk: SmallDisk) {
     let mut cluster = cluster_on(&disk, 0..1);
     let (load, _) = loaded(&cluster).await;

@@ -145,15 +145,15 @@ impl Record {
         self.history.operations()
     }
 
-    /// Changes the answer of one operation.
+    /// Replaces the recorded answer of the operation at index `place`. Tests use this to verify that the linearizability check detects a wrong answer.
     pub(crate) fn forge(&mut self, place: usize, answer: Answer) {
         self.history.forge(place, answer);
     }
 
-    /// Checks that the history is linearizable, and returns the effort of the search.
+    /// Checks that the history is linearizable. Returns statistics of the check, such as the number of steps.
     ///
     /// # Errors
-    /// If no order explains the answers, or the search reaches `STEPS_MAX`. The text lists all operations on the instance.
+    /// If the history is not linearizable, or the check gives up after `STEPS_MAX` steps. The error message lists all operations on the affected instance.
     pub(crate) fn judge(&self) -> Result<Effort, String> {
         let (verdict, effort) = judge(&self.history, STEPS_MAX);
         match verdict {

@@ -47,7 +47,7 @@ async fn a_repeated_request_is_answered_once_although_all_clocks_leap() {
     for node in 0..3 {
         cluster.clocks().expect("it has them").set(node, 30).expect("it can be set");
     }
-    // Writes to another instance until the timestamps in the log show the jump of the clocks.
+    // The clocks of all nodes are now 30 hours ahead. Write to a new instance, `witness`, until the log timestamps have advanced by at least a day.
     create(&client, "lifecycle", "witness").await;
     let time_ms = async |id| client.instance("lifecycle", id).await.expect("it is there").changed_ms;
     let before_ms = time_ms("job").await;

@@ -30,7 +30,7 @@ pub(crate) struct Life {
     keys: Vec<String>,
 }
 
-/// Running clients that write to and read from a cluster, and record the answers.
+/// A set of background clients that write to a cluster, read from it, and record the answers.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     tally: Arc<Tally>,
@@ -227,7 +227,7 @@ pub(crate) fn with_key(key: String) -> WriteOptions {
     WriteOptions { request_id: Some(RequestId::Key(key)), ..WriteOptions::default() }
 }
 
-/// A client of these endpoints, separated by commas.
+/// Creates a client. `endpoints` is a comma-separated list of server addresses.
 pub(crate) fn connect(endpoints: &str) -> Client {
     connect_with(endpoints, RetryPolicy::default())
 }

@@ -12,7 +12,7 @@ use quorate_e2e::{BOUND, Cluster, Network, http_get};
 
 use crate::faults::{FEW, Heal, causes_no_delay, loaded, replaced_when, three, verify};
 
-/// Runs a test, given by its full name, once more inside its own namespaces.
+/// Runs the calling test again in a child process, inside new Linux namespaces. Only the child executes `body`. `test` is the full name of the test.
 pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F) {
     match permitted(enclosed(test)) {
         None => {}
@@ -32,7 +32,7 @@ pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F
     }
 }
 
-/// The time limit of a test inside namespaces, long enough for the test with a large state.
+/// The time limit for a test that runs in its own Linux namespaces. It must be long enough for the test that uses a large state.
 const RUN_MAX: Duration = Duration::from_secs(20 * 60);
 
 /// Sends an HTTP request that creates the instance `id` over an open connection.

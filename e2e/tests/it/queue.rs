@@ -46,7 +46,7 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
         let client = connect_patiently(&cluster.endpoints());
         tokio::spawn(async move {
             let mut finished = 0;
-            // The leases of a dead worker end after two seconds.
+            // If a worker dies, its job returns to the queue after two seconds.
             while let Some(taken) = take(&client, Duration::from_secs(6)).await {
                 if worker == 0 && finished == 3 {
                     // Simulates a worker that dies after it has taken a job.

@@ -33,7 +33,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Counts a call and returns the id of the current instance in `slot`. The id changes after every `CALLS_LEN` calls.
+    /// Counts a call and returns the id of the instance to call. `slot` selects one of the instances that the clients share. After every `CALLS_LEN`
+    /// calls to that slot, a new instance replaces the old one.
     fn id(&self, slot: usize) -> String {
         format!("all-{slot}-{}", self.calls[slot].fetch_add(1, Ordering::Relaxed) / CALLS_LEN)
     }

@@ -87,7 +87,7 @@ fn queue(choose: Choose) -> Queue {
     Queue { waiting: HashSet::new(), working: BTreeMap::new(), choose }
 }
 
-/// The whole simulation: how to create the machine, how to draw a command, and a condition that must always hold.
+/// Defines the simulation: how to create the state machine, how to generate a random command, and an invariant that must always hold.
 fn simulation(choose: Choose) -> Simulation<Queue> {
     let draw = |chance: &mut Rng| {
         Json(match chance.below(4) {

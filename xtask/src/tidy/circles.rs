@@ -1,4 +1,4 @@
-//! Checks that an import cycle within a crate has at most three files, so that the files can be read in the order of their dependencies.
+//! Checks that no import cycle within a crate has more than three files. Larger cycles make the code hard to read.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,7 @@ use crate::tidy::Finding;
 pub struct Exemption {
     /// The short name of the rule that the file may break.
     pub rule: &'static str,
-    /// The path of the file that may break the lint rule, relative to the workspace root.
+    /// The path of the file that is exempt from the lint rule, relative to the workspace root.
     pub path: &'static str,
     /// Why the file may break the rule.
     pub reason: &'static str,

@@ -3,7 +3,7 @@
 /// One Rust file.
 #[derive(Debug)]
 pub struct RustText {
-    /// The source with comments and the content of strings and characters replaced by spaces; lines stay where they are.
+    /// A copy of the source in which spaces replace all comments and the contents of string and character literals. Line numbers are unchanged.
     pub code: String,
     /// The source with its comments replaced by spaces. String literals are kept.
     pub with_strings: String,

@@ -263,7 +263,7 @@ fn history_row(record: &HistoryRecord) -> Vec<String> {
     ]
 }
 
-/// The outcome of a record, its event, and the states before and after.
+/// Returns four table cells for a record in an instance's history: outcome (such as "committed"), event, old state and new state.
 pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
     match what {
         HistoryKind::Created { to } => ["created".to_owned(), String::new(), String::new(), to.clone()],

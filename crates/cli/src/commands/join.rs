@@ -104,7 +104,7 @@ fn refuse_unfinished(config: &mut ServerConfig, note_file: &Path) -> Result<(), 
                 "remove cluster.members from the settings, because the node knows the members from its data; set listen.api and listen.peer instead",
             ));
         }
-        // Refuse to start: without `--join` the node would found a new cluster, although the cluster that it was joining may have added it.
+        // Refuse to start. Without `--join`, this node would create a new cluster, but it may already be a member of the cluster that it tried to join.
         let what = format!("the data folder {folder} belongs to a node that was joining a cluster");
         return Err(Failure::new(Exit::Error, what).hint(
             "start it with --join and the address of a member, as before, or use another data folder",

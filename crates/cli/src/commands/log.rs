@@ -30,7 +30,7 @@ struct InspectionJson<'a> {
     totals: TotalsJson,
 }
 
-/// The totals in the JSON output.
+/// The summary in the JSON output of `log inspect`: the numbers of segments, entries and so on.
 #[derive(Serialize)]
 struct TotalsJson {
     segments: u64,

@@ -24,7 +24,7 @@ pub(crate) async fn propose(context: &mut Context, arguments: ProposeArgs) -> Re
     let traceparent = arguments.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
     let options = WriteOptions { explain: arguments.explain, traceparent, ..options };
     let Target { machine, id } = &target;
-    // For a signed proposal, append `--until` to the idempotency key that the retry hint prints: a retry must sign the same expiry time.
+    // A retry of a signed proposal must sign the same expiry time. So the retry hint shows `--until` after the idempotency key.
     let (sent, key) = match &arguments.sign {
         None => (context.client.propose(machine, id, &propose, &options).await, key),
         Some(file) => {

@@ -22,7 +22,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum number of machines that `top` shows.
 const MACHINES_LEN: u32 = 10;
 
-/// The commit index at a time, to compute the rate.
+/// The commit index and the time at which it was read. Two samples give the commits per second.
 struct Sample {
     at: Instant,
     commit: u64,

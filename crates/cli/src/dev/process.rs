@@ -80,7 +80,7 @@ impl DevNode {
     /// Waits until the node's process is paused or has exited.
     pub(crate) async fn rests(&self) {
         let mut state = self.state.clone();
-        // The wait fails only while the whole program shuts down, so the error is ignored.
+        // `wait_for` fails only while the whole program shuts down, so its error is ignored.
         let _ = state.wait_for(|state| !matches!(state, State::Running { .. })).await;
     }
 

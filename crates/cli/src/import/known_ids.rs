@@ -47,7 +47,7 @@ impl KnownIds {
         self.forgotten
     }
 
-    /// The number of different ids. It is only a lower bound if the set was cleared at its size limit.
+    /// The number of distinct instance ids that the import has seen. If there were too many ids to remember, the result is only a lower bound.
     pub(crate) fn len(&self) -> u64 {
         if self.forgotten { self.len_max as u64 } else { self.ids.len() as u64 }
     }

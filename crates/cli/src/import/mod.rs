@@ -57,7 +57,7 @@ pub(crate) async fn import(
     if found.rows == 0 {
         warn(&format!("{} has no rows", source.path.display()));
     }
-    // From here on, a failed call is retried until the cluster has given no answer for `--timeout`.
+    // From here on, the import retries failed calls. It gives up when the cluster has not answered for the duration set by `--timeout`.
     let patience = common.timeout(PATIENCE)?;
     let client = watched_client(common, PATIENT, patience)?;
     let session = Arc::new(Session {

@@ -68,7 +68,8 @@ pub(crate) struct RejectedFile {
     is_default: bool,
     /// The file of rejected rows from an earlier import, if there is one.
     known: Option<KnownRows>,
-    /// `(new, old)`: the rejected rows are written to `new`, which is renamed to `old` at the end. `None` if there is no old file to replace.
+    /// The paths `(new, old)` of two files of rejected rows. This import writes `new`; an earlier import wrote `old`. At the end, `new` is renamed to
+    /// `old`. `None` if there is no old file to replace.
     replaces: Option<(PathBuf, PathBuf)>,
 }
 

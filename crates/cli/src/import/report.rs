@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::import::progress::rate;
 use crate::output::{Output, number};
 
-/// The number of rows by their outcome.
+/// Counts the rows of an imported file by outcome, such as committed, ignored or rejected.
 #[derive(Clone, Default, Debug, Serialize)]
 pub(crate) struct Counts {
     /// The number of instances that this import created.

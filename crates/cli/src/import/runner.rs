@@ -42,7 +42,10 @@ pub(crate) struct Runner<'a> {
     rejected: &'a mut RejectedFile,
     window: Window<RejectedRow>,
     known: KnownIds,
-    /// For each id that has a row ready or in flight: the later rows of that id, which wait. Invariant: at most `inflight_max` ids.
+    /// The import sends only one row at a time for each instance. This map holds the rows that wait for their turn, by instance id. An id is in the
+    /// map while one of its rows is in `ready` or in flight.
+    ///
+    /// Invariant: the map has at most `inflight_max` ids.
     lanes: HashMap<String, VecDeque<Row>>,
     /// The rows for the next batch: at most one of each id.
     ready: VecDeque<Row>,
@@ -120,7 +123,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Sends the ready rows in batches.
+    /// Takes rows of the imported file from the queue `ready`, and sends them to the cluster in batches.
     fn start(&mut self) {
         // Limit a batch to half of `inflight_max`, so that the cluster can work on one batch while this program prepares the next.
         // Also limit the number of batches in flight: waiting rows then form a few large batches, which cost less than many small ones.
@@ -171,7 +174,7 @@ impl<'a> Runner<'a> {
         self.window.answer(number, told).iter().try_for_each(|row| self.rejected.write(row))
     }
 
-    /// Counts a row. Returns the reason if it was rejected.
+    /// Adds the outcome of one imported row to `counts`. If the cluster rejected the row, returns the reason.
     fn count(&mut self, outcome: Option<LineOutcome>) -> Result<Option<(&'static str, String)>, Failure> {
         let counts = &mut *self.counts;
         let (count, index, reason) = match outcome {

@@ -92,7 +92,7 @@ impl Source {
         Ok(Source { path: path.to_owned(), bytes: metadata.len(), modified, is_jsonl })
     }
 
-    /// Starts a pass over the rows.
+    /// Opens the file to import, and returns a reader that starts at the first row.
     pub(crate) fn rows(&self) -> Result<Rows, Failure> {
         let file = File::open(&self.path).map_err(|error| Failure::file(&self.path, "read", &error))?;
         let metered = Metered { file, hash: Sha256::new(), bytes: 0, last_byte: 0, since_row: Cell::new(0) };

@@ -11,7 +11,7 @@ const WINDOW_ROWS_MAX: usize = 24_576;
 /// A row has up to two replies, so `2 * (KEPT_ROWS + WINDOW_ROWS_MAX)` must stay below a session's limit of 262,144 replies.
 const KEPT_ROWS: u64 = 100_000;
 
-/// The rows of an import from the first unanswered row to the last row that was read. `T` is a row for the file of rejected rows.
+/// The sliding window of an import: it spans from the first unanswered row to the last row read. `T` holds the details of a rejected row.
 #[derive(Debug)]
 pub(crate) struct Window<T> {
     /// The row number up to which the cluster has answered all rows.
@@ -32,7 +32,7 @@ impl<T> Window<T> {
         Window { frontier: 0, slots: VecDeque::new(), bytes: 0 }
     }
 
-    /// Whether the import has reached its read-ahead limit, in rows or in bytes. Always false if no row waits for an answer.
+    /// Whether the import has reached its read-ahead limit, in rows or in bytes.
     pub(crate) fn is_full(&self) -> bool {
         !self.slots.is_empty() && (self.bytes >= WINDOW_BYTES_MAX || self.slots.len() >= WINDOW_ROWS_MAX)
     }
@@ -43,7 +43,8 @@ impl<T> Window<T> {
         self.slots.push_back(Slot { bytes, answered: None });
     }
 
-    /// Marks row `number` as answered, and removes all answered rows from the front of the window. Returns the rejected ones, in file order.
+    /// Records that the cluster has answered row `number` of the imported file. Then removes all rows before the first unanswered row. Returns the
+    /// removed rows that were or may have been rejected, in file order.
     pub(crate) fn answer(&mut self, number: u64, left: Option<T>) -> Vec<T> {
         let position =
             number.checked_sub(self.frontier + 1).and_then(|position| usize::try_from(position).ok());

@@ -37,7 +37,8 @@ fn a_revoked_token_is_refused_by_the_other_nodes_at_once() {
     };
     token(&["create", "ci", "--role", "proposer"])
         .check(3, &["err:would have no operator", "err:--certificate"]);
-    // Regression test: a caller could make another user the first operator, and so lock itself out.
+    // Regression test. Until the cluster has an operator, every client certificate has operator rights. A caller that made another user the first
+    // operator lost these rights and was locked out.
     token(&["create", "ann", "--role", "operator", "--certificate"])
         .check(3, &["err:you would have no rights", "err:token create dev --role operator --certificate"]);
     token(&["create", "dev", "--role", "operator", "--certificate"]).check(0, &["out:operator"]);

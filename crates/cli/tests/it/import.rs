@@ -37,7 +37,7 @@ fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     run.check(0, &[]).json()
 }
 
-/// Extracts the counts from an import report that must stay the same when the import is repeated.
+/// Extracts some counts from an import report. These counts must stay the same when the import is repeated.
 fn figures(report: &Value) -> Value {
     let names = ["rows", "committed", "ignored", "rejected", "rejected_by_code"];
     names

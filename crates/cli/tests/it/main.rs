@@ -1,5 +1,5 @@
-//! Tests of the program `quorate`, run as a user runs it: the real binary, its output and its exit code; and a cluster of `dev` with
-//! real sockets and real fsync where one is needed.
+//! Tests that run the real `quorate` binary as a user does, and check its output and exit code. Tests that need a cluster start one with
+//! `quorate dev`, which uses real sockets and real fsync.
 
 mod access;
 mod backup;

@@ -1,4 +1,4 @@
-//! `quorate server` with real processes, and `quorate log inspect`.
+//! Tests of the commands `quorate server` and `quorate log inspect`. The servers run as real processes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -278,7 +278,7 @@ impl Drop for Killed {
     }
 }
 
-/// Starts a server and reads its messages up to the line with these words.
+/// Starts a server and reads its stderr until a line contains `words`.
 fn server_says(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
     let mut child = program(arguments).stderr(Stdio::piped()).spawn().expect("the program runs");
     let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
@@ -290,7 +290,7 @@ fn server_says(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
             None => panic!("it ended without `{words}`: {told:#?}"),
         }
     }
-    // The test must read the other lines too. Otherwise the pipe would fill and the server would stop.
+    // Keep reading the server's stderr. Otherwise the pipe would fill up and block the server.
     std::thread::spawn(move || lines.for_each(drop));
     (child, told)
 }

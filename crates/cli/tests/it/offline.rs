@@ -218,7 +218,7 @@ fn a_call_of_an_import_does_not_last_longer_than_the_patience() {
     assert!(within <= 1_000, "{run:#?}");
 }
 
-/// Regression test: `list --timeout 2s` took 4 s: after the timeout it asked for the definition of the machine, to suggest another state.
+/// Regression test: `list --timeout 2s` took 4 s. After the timeout, the command sent another request, only to build a hint for the error message.
 #[test]
 fn a_list_without_an_answer_sends_no_further_request() {
     let (address, requests) = hanging_node();

@@ -1,4 +1,4 @@
-//! Nodes with certificates, and clients with and without them.
+//! Tests of TLS: the nodes have certificates, and clients connect with or without a certificate.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

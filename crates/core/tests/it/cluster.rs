@@ -98,9 +98,9 @@ pub(crate) struct Node {
     pub(crate) raft: Raft,
     pub(crate) config: Config,
     pub(crate) disk: Disk,
-    /// The contents of the disk after all writes that have been handed out.
+    /// The contents that the disk will have once all pending writes are complete.
     pub(crate) written: Disk,
-    /// Writes that were handed out and not carried out yet.
+    /// The disk writes that the node has requested and that are not complete yet.
     pub(crate) writes: VecDeque<Write>,
     /// The node's pending requests to read entries from its disk.
     pub(crate) fetches: VecDeque<Fetch>,

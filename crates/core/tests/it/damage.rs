@@ -128,7 +128,7 @@ fn a_damaged_node_votes_by_the_ids_of_its_log_and_never_stands() {
     assert!(answer(&mut cluster, EntryId::new(1, 4), 6));
 }
 
-/// E7: committed entries are durable on a quorum. A node neither acknowledges nor applies an entry after a damaged one.
+/// A node neither acknowledges nor applies an entry that follows a damaged entry. This ensures that committed entries are durable on a quorum.
 #[test]
 fn nothing_behind_a_hole_is_acknowledged_or_applied_before_it_is_whole() {
     let mut cluster = three(&[1, 1, 1, 1]);

@@ -48,8 +48,8 @@ fn a_term_that_no_elections_can_have_reached_is_refused() {
     }
 }
 
-/// All nodes compute the same limit for terms, because it depends only on the time. So a node that was offline accepts any term that the
-/// others have accepted, and a hostile member cannot pass the limit in many small steps.
+/// A node refuses messages whose term exceeds a limit. The limit grows with the wall clock and depends on nothing else. So a node that was offline
+/// accepts any term that the others have accepted. And a hostile member cannot pass the limit by raising the term in many small steps.
 #[test]
 fn the_highest_term_rises_with_time_and_leaves_room_for_elections() {
     let wall_ms = 1_790_000_000_000;

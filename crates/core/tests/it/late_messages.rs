@@ -201,8 +201,8 @@ fn the_end_of_an_overtaken_write_proves_nothing_about_what_replaced_it() {
     let acknowledged: Vec<_> =
         cluster.sent().into_iter().map(|envelope| (envelope.to, envelope.message)).collect();
     let acknowledgement = Message::AppendResponse { matched: Index(3) };
-    // The follower sends two acknowledgements for index 3: one to the leader of term 2, and one to the leader of term 3. The first is correct too:
-    // when it was sent, the entry of term 2 was still on the follower's disk.
+    // The leaders of terms 2 and 3 each sent a different entry for index 3, and the follower acknowledges both. The first acknowledgement is correct
+    // too: when it was sent, the second entry had not yet replaced the first on disk.
     assert_eq!(acknowledged, [(id(1), acknowledgement.clone()), (id(2), acknowledgement)]);
 }
 

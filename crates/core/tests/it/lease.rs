@@ -216,7 +216,8 @@ fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered(
     assert!(is_leased(&mut cluster, 1_010 + LEASE_MS - 1));
 }
 
-/// A TimeoutNow of a failed transfer may arrive at any time. It does not release voters from later promises.
+/// The TimeoutNow of a failed leadership transfer arrives late and starts an election. Meanwhile, a voter has answered newer heartbeats, and so has
+/// promised again not to vote for another node. The voter keeps this promise.
 #[test]
 fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
     let mut cluster = led_by_one();

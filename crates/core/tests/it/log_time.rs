@@ -63,8 +63,7 @@ fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
     check(&[-year, 0], 5, Some(5));
     check(&[year, year, 0, 0], 5, Some(5));
     check(&[-year, -year, 0, 0], 5, Some(5));
-    // The timestamp stays close to the latest time that a quorum of nodes has reached on their clocks. With an even number of nodes, exactly half of
-    // them are not a quorum.
+    // The timestamp stays close to the *quorum time*: the clocks of a quorum show this time or a later one. Exactly half of the nodes are not a quorum.
     check(&[year], 5, Some(5));
     check(&[0], year, Some(bound));
     check(&[year, 0, 0], year, Some(bound));
@@ -157,7 +156,7 @@ fn a_vote_shows_the_voters_clock() {
     assert_eq!(noop.timestamp_ms, NOON_MS);
 }
 
-/// Regression test: after an entry with the highest timestamp, each leader panicked with an overflow, also after a restart (Q30).
+/// Regression test: after an entry with the timestamp `u64::MAX`, each leader panicked with an overflow, even after a restart. Known bug Q30.
 #[test]
 fn the_highest_timestamp_stops_no_leader() {
     let mut cluster = Cluster::new(1);
@@ -198,8 +197,8 @@ fn a_log_that_is_ahead_runs_at_half_speed_even_with_an_entry_in_each_millisecond
     }
 }
 
-/// The network is slow: each heartbeat is answered only after the next one was sent. The leader must not conclude that its own process was suspended,
-/// because it would then allow a larger clock skew.
+/// A leader allows a larger clock skew if its readings of the peers' clocks are old. A slow network must not have this effect. In this test, each
+/// heartbeat is answered only after the next one was sent.
 #[test]
 fn a_slow_network_does_not_widen_the_allowed_skew() {
     let mut cluster = led_with_clocks();

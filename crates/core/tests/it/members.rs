@@ -209,7 +209,8 @@ fn s4_1_a_node_that_joins_was_not_removed_by_members_of_before() {
     assert!(cluster.raft(4).was_removed(), "now it was");
 }
 
-/// An id is used once. Neither the id of a removed node nor an unused lower id is accepted, even after a long time.
+/// A node id is never reused. The cluster refuses to add a node with the id of a removed node. It also refuses an unused id that is lower than the
+/// highest id so far.
 #[test]
 fn s4_ids_are_never_reused() {
     let mut cluster = led_by_one(3);

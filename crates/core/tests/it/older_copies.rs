@@ -375,8 +375,8 @@ fn only_the_answer_to_its_own_loss_ends_it() {
     cluster.slow_disks.insert(id(2));
     cluster.ask(1, 2, 1, heartbeat(Some(Loss { number, through: last })));
     assert!(!cluster.raft(2).is_behind());
-    // The node has caught up, but its status must show `behind` until this fact is on disk. An operator who restores several nodes from backups
-    // checks this status before restoring the next one. Known bug Q24.
+    // The node has caught up, but its status must show `behind` until the cleared flag is on disk. An operator who restores several nodes from
+    // backups checks this status before restoring the next node. Known bug Q24.
     assert!(cluster.raft(2).status().behind, "after a crash now, the node would be behind again");
     cluster.persist(2, usize::MAX);
     assert!(!cluster.raft(2).status().behind);

@@ -358,8 +358,8 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
     }
 }
 
-/// An entry of an older term can be on a majority and still be replaced: figure 3.7 (figure 8 of the paper). T32 (CCF #4472),
-/// `OldTermCommittedByCount`.
+/// An entry of an older term can be stored on a majority and still be replaced (figure 3.7 of the thesis, figure 8 of the paper). Known bug T32 (CCF
+/// #4472); catches the planted bug `OldTermCommittedByCount`.
 #[test]
 fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     // Figure 3.7 (a), (b): n1 led term 2 and replicated 2:3 to n2; n5 led term 3 and holds 3:3.

@@ -1,5 +1,5 @@
-//! The file CLOSED: the next start notices if the disk lost data while the node was stopped. If the file itself is
-//! lost, the log still opens, without this check.
+//! Tests of the file `CLOSED`, which records where the log ended at a clean shutdown. With this file, a restarting node detects that the disk lost
+//! data while the node was stopped. If the file itself is lost, the log still opens, without this check.
 
 use quorate_core::types::{EntryId, NodeId};
 use quorate_log::inspect::{FindingState, inspect};
@@ -122,8 +122,8 @@ fn an_older_copy_of_peers_is_missed_and_a_missing_one_too() {
     assert!(open(&disk, SEGMENT_BYTES).is_ok());
 }
 
-/// A node raises its start number at a restart if any peer has seen the old number. This must also happen if the node connected only to peers that it
-/// already knew. Peers use the number to detect that a node runs on an older copy of its data folder.
+/// A node raises its start number at a restart if any peer has seen the old number. This test connects to the same peer after each restart. Peers use
+/// the number to detect that a node runs on an older copy of its data folder.
 #[test]
 fn each_start_that_a_peer_has_seen_gives_the_next_start_a_higher_number() {
     let disk = SimDisk::new(Rng::new(1));

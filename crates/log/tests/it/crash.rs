@@ -1,6 +1,5 @@
-//! The power fails after each change and each sync of the disk. The next start is compared with a model: all synced
-//! writes are there, nothing that was never written, and no part of a write (R57, R58, R60, R62, R64, T29, T30, T81,
-//! T89).
+//! Simulates a power failure after each change and each sync of the disk, and compares the reopened log with a model. The log must hold all synced
+//! writes. It must hold no partial write, and no data that was never written. Known bugs R57, R58, R60, R62, R64, T29, T30, T81 and T89.
 
 use quorate_core::entry::{Entry, HardState};
 use quorate_core::stored::Stored;
@@ -166,7 +165,7 @@ fn recovery_goes_on_through_crash_after_crash() {
             }
             for _ in 0..8 {
                 if model.step(&mut log, &mut rng).is_err() {
-                    // After any failure the log takes no more writes and confirms none.
+                    // After an I/O error, the log refuses all further writes and syncs.
                     assert!(matches!(log.sync(), Err(LogError::Poisoned | LogError::Io { .. })));
                     break;
                 }

@@ -11,7 +11,7 @@ use quorate_sim::rng::Rng;
 
 use crate::kit::{CLUSTER, START, command, commands, members, open, options, persist, vote};
 
-/// An intact log of three segments, all durable, with a truncation, votes and a payload of zeros.
+/// Builds an intact, durable log of three segments. Its writes include a truncation, several votes, and an entry whose payload is all zeros.
 fn sound() -> (SimDisk, Stored) {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();
@@ -43,7 +43,7 @@ fn segment(number: u64) -> String {
     format!("wal/{number:016x}.seg")
 }
 
-/// Changes a file of the intact log and opens it.
+/// Builds an intact log, applies `change` to its file `name`, and opens the log.
 fn changed(name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<Stored, LogError> {
     let (disk, _) = sound();
     let mut bytes = disk.contents(name).unwrap();
@@ -98,7 +98,7 @@ fn a_flipped_bit_anywhere_is_found_or_changes_nothing() {
     assert!(found > 10_000, "{found} flips were found");
 }
 
-/// Opens identity and log; `None` if either reports an error.
+/// Opens the node's identity files (`NODE` and `PEERS`) and its log. Returns `None` if any of them is reported as corrupt.
 fn open_all(disk: &SimDisk) -> Option<Stored> {
     let dir = DataDir::open(disk.clone()).unwrap();
     let wanted = Wanted { cluster: CLUSTER, node: quorate_core::types::NodeId::new(1) };

@@ -121,7 +121,7 @@ fn read(root: &Path) -> Files {
     files
 }
 
-/// A folder whose files are replaced for each run.
+/// A temporary data folder. Each test case fills it with a new set of damaged log files.
 struct Place {
     root: PathBuf,
     disk: Unsynced,

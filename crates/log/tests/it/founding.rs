@@ -120,7 +120,8 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         let held = &held[held.len() + 1 - copied.len()..];
         for (copied, held) in copied.iter().zip(held) {
             assert_eq!(copied.id, held.id);
-            // Regression test: a joining node refused a log whose new membership was no valid change of the old one (Q25).
+            // Every copied membership entry must list the new members. Otherwise a joining node would refuse the log, because the step from the old
+            // members to the new members is not a valid change. Known bug Q25.
             match &copied.payload {
                 Payload::Membership(named) => assert_eq!(named, members),
                 Payload::Noop | Payload::Command(_) => assert_eq!(copied, held),

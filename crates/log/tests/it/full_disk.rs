@@ -65,8 +65,10 @@ fn fill_half(log: &mut Log<SimDisk>, last: &mut u64) -> u64 {
     }
 }
 
-/// If the disk has no space to prepare the next segment, the log continues, and asks again one segment later. A
-/// prepared segment is already allocated, so the log can use it when the disk is full.
+/// The log asks its caller to allocate the next segment file in advance. The test checks two cases:
+///
+/// - The allocation fails because the disk is full. The log keeps working, and repeats its request in the next segment.
+/// - The allocation succeeds, and then the disk becomes full. The log can still write to the allocated file.
 #[test]
 fn a_segment_is_prepared_while_there_is_room() {
     let disk = sim();

@@ -32,7 +32,7 @@ pub(crate) enum Outcome {
     Told,
     /// The log opens and reports damaged entries or a lost snapshot.
     Listed,
-    /// The node does not start.
+    /// The log refuses to open because of the damage.
     Refused,
 }
 
@@ -68,7 +68,7 @@ impl Truth {
         if outcome == Outcome::Whole {
             return Ok(outcome);
         }
-        // Writes copies of the damaged entries and one new entry, then opens and checks the log again.
+        // Repair the damaged entries with their original content, and append one new entry. Then reopen the log and check it again.
         let failed = |error: LogError| format!("after the start: {error}");
         let repaired: Vec<Entry> = stored.damaged.iter().map(|id| self.entry(id.index).clone()).collect();
         let next = command(self.last().term.0, self.last().index.0 + 1, 77);

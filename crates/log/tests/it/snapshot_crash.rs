@@ -1,6 +1,8 @@
-//! The power fails after each change and each sync of a log with snapshots, compaction and installs. The next start
-//! is compared with a model: log and snapshot always fit together, and no finished snapshot and no entry after it is
-//! lost (T31, T36, T61, T88, R54, R55).
+//! Crash tests for the log and its snapshots. The workload appends entries, compacts the log, and takes and installs snapshots. The tests simulate a
+//! power failure after each disk change and each sync, and then reopen the log.
+//!
+//! The log and the snapshot must still fit together. The newest finished snapshot and the durable entries after it must survive. Known bugs T31, T36,
+//! T61, T88, R54 and R55.
 
 use quorate_core::entry::{Entry, HardState};
 use quorate_core::snapshot::SnapshotMeta;
@@ -26,7 +28,7 @@ pub(crate) struct Model {
     pub(crate) states: Vec<State>,
     durable: usize,
     number: u64,
-    /// Entries up to this one are never truncated.
+    /// The commit index. The test never truncates entries at or below this index.
     committed: u64,
     /// The newest snapshot that is known to be durable.
     snapshot: Option<EntryId>,

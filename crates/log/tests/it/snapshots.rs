@@ -171,8 +171,8 @@ fn a_compacted_log_holds_what_it_must_and_says_that_the_rest_is_gone() {
     );
 }
 
-/// Entries are truncated and appended again, so a later segment repeats indices of an earlier one. Compaction must not make the later segment the
-/// first one, because recovery would then find entries from before the beginning of the log. Known bug R36.
+/// Compaction must not keep a segment that holds an entry at or below the new base index, because the log could then not be reopened. The test
+/// creates this risk with a truncation: a later segment repeats indices of an earlier segment. Known bug R36.
 #[test]
 fn a_log_never_begins_with_a_segment_that_goes_back_behind_it() {
     let disk = sim();

@@ -104,7 +104,7 @@ fn a_context_has_a_limited_size() {
     );
 }
 
-/// A state limit that a new version adds also counts the instances of older versions, which had no limit.
+/// A new version of a machine limits the number of instances in a state. Instances of the old version, which had no limit, also count towards the new limit.
 #[test]
 fn a_new_limit_counts_the_instances_of_older_versions() {
     let mut driver = driver();

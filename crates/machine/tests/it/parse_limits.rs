@@ -86,7 +86,8 @@ fn a_long_line_is_cut_around_the_fault_and_control_characters_are_not_shown() {
 
 #[test]
 fn many_wrong_names_among_many_right_ones_are_answered_in_time() {
-    // 16,000 transitions name unknown states. Searching all 1,000 states for a "did you mean" hint for each of them would take minutes.
+    // The definition has 16,000 transitions whose target state does not exist. A "did you mean" search through all 1,000 states for each transition
+    // would take minutes.
     let states: String = (0..1_000)
         .map(|state| {
             let on: String = (0..16).map(|event| format!("\"event{event}\": \"x{state}\",")).collect();

@@ -1,4 +1,4 @@
-//! The effect of commands on definitions and instances, and the queries.
+//! Tests of `Registry`: how commands change machine definitions and instances, and which results queries return.
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_machine::{Command, Filter, Limits, QueryError, Registry};

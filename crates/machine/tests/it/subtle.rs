@@ -1,4 +1,5 @@
-//! Details that are easy to get wrong. Each test was added because the other tests missed a deliberately inserted bug.
+//! Tests for edge cases of declared machines, for example in timeouts, transactions and migrations. Each test was added because the other tests
+//! missed a deliberately inserted bug.
 
 use quorate_machine::{Command, Limits, Take};
 

@@ -25,7 +25,7 @@ function machineOf(definition) {
     for (const [event, all] of Object.entries(state.on ?? {})) on[event] = transitions(all);
     states[name] = { on, ...(state.type && { type: state.type }) };
     if (state.timeout) {
-      // After a timeout an instance always enters the next state, also if it is the same one.
+      // In Quorate, a timeout transition back to the current state restarts the timeout. XState needs `reenter` to do the same.
       const all = transitions(state.onTimeout).map((one) => ({ ...one, reenter: true }));
       states[name].after = { [parseInt(state.timeout)]: all };
     }

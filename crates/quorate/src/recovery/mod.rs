@@ -70,7 +70,7 @@ pub enum RecoveryError {
         /// The error from reading or writing the folder.
         source: LogError,
     },
-    /// Another error of the operating system.
+    /// A call to the operating system failed, for example the renaming or removal of a folder.
     #[error("cannot {doing} {}: {source}", .directory.display())]
     System {
         /// The failed operation.

@@ -68,8 +68,10 @@ impl Found {
 }
 
 impl Survey {
-    /// Reads these folders of stopped nodes. `feature_level_max` is [`StateMachine::feature_level_max`] of the binary for the
-    /// new cluster. A folder with a newer state cannot be used, and [`Survivor::found`] holds the error.
+    /// Reads the data folders of stopped nodes.
+    ///
+    /// Pass as `feature_level_max` the [`StateMachine::feature_level_max`] of the program that will run the recovered cluster. If the data in a
+    /// folder needs a higher feature level, the folder cannot be used, and [`Survivor::found`] holds the error.
     ///
     /// [`StateMachine::feature_level_max`]: crate::StateMachine::feature_level_max
     pub fn of(directories: &[PathBuf], feature_level_max: u16) -> Survey {
@@ -86,7 +88,7 @@ impl Survey {
         &self.survivors
     }
 
-    /// The folders that can be read.
+    /// Iterates over the contents of the surveyed data folders. Skips the folders that could not be read.
     pub(super) fn found(&self) -> impl Iterator<Item = &Found> {
         self.survivors.iter().filter_map(|survivor| survivor.found.as_ref().ok())
     }

@@ -26,7 +26,7 @@ pub enum Refusal {
         directory: PathBuf,
         /// The cluster that `directory` belongs to.
         found: ClusterId,
-        /// The cluster of the first folder.
+        /// The cluster id found in the first data folder that was passed to `Survey::of`.
         first: ClusterId,
     },
     /// Two folders belong to the same node: one is a copy, and it is unknown which one is older.
@@ -54,9 +54,9 @@ pub enum Refusal {
 pub enum Loss {
     /// No acknowledged write is lost, because the missing voters are not a quorum.
     Nothing,
-    /// The missing voters are a quorum. Writes that only they had are lost, and it is unknown whether there are any.
+    /// Acknowledged writes may be lost. The missing voters form a quorum, so they may have committed writes that no surviving node has.
     Unknowable {
-        /// The voters without data.
+        /// The voters for which the recovery has no intact data folder.
         missing: BTreeSet<NodeId>,
     },
 }

@@ -62,7 +62,7 @@ pub(crate) struct Known {
     pub(crate) to: NodeId,
     /// The current term of the attacked node.
     pub(crate) term: u64,
-    /// The last log index of the attacked node.
+    /// The last log index of the node that the test attacks.
     pub(crate) last: u64,
 }
 
@@ -303,7 +303,7 @@ impl Hostile {
         self.tasks.wait().await;
     }
 
-    /// Sends messages to all other nodes until `end`. Returns their number. `look` gives the term and the last index of a node.
+    /// Sends messages to all other nodes until `end`. Returns the number of messages sent. `look` gives the term and the last log index of a node.
     pub(crate) async fn speak(
         &mut self,
         look: impl Fn(NodeId) -> (u64, u64),

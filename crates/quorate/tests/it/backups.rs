@@ -1,4 +1,4 @@
-//! Backups of running nodes, and new clusters from them. `e2e` tests the same with real processes under load.
+//! Tests that back up running nodes and restore the backups as new clusters. `e2e` tests the same with real processes under load.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

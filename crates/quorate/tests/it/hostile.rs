@@ -72,10 +72,10 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
     bounded(nodes[0].propose("again".into())).await.expect("two of three nodes are a quorum");
 }
 
-/// A node proves its identity with its incarnation, and shows each peer a different hash of it. So node 3 knows the hash that node 2 shows to node 3.
+/// A node proves its identity with a hash of its incarnation. The hash must differ for each peer, because the peer learns it and could reuse it.
 ///
-/// Here an attacker claims to be node 2 and shows that hash to node 1. Node 1 must refuse the connection. Otherwise node 3 could also vote as node 2,
-/// and form a quorum alone.
+/// Here node 3 claims to be node 2: it sends node 1 the hash that node 2 uses for node 3. Node 1 must refuse the connection. Otherwise node 3 could
+/// also vote as node 2, and form a quorum alone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_cannot_pass_as_another_one() {
     let mut cluster = Cluster::new(3);

@@ -6,7 +6,7 @@ use quorate::{Node, Reads};
 
 use crate::cluster::{Cluster, Words, bounded, leader};
 
-/// The value of this metric of a node.
+/// Reads the counter `name` from the Prometheus metrics of `node`.
 fn counted(node: &Node<Words>, name: &str) -> u64 {
     let mut registry = Registry::default();
     node.register_metrics(&mut registry);

@@ -38,7 +38,7 @@ async fn start_joined(
     builder.start(Words::default()).await.expect("it starts")
 }
 
-/// Waits until `node` knows a leader and `members` members, and its voter flag equals `voter`.
+/// Waits until the status of `node` shows a leader, a member count of `members`, and a voter flag equal to `voter`.
 pub(crate) async fn settled(node: &Node<Words>, members: usize, voter: bool) {
     let is_settled = |status: &quorate::NodeStatus| {
         status.peers.len() + 1 == members && status.voter == voter && status.leader != 0

@@ -21,7 +21,7 @@ pub(crate) struct Tally {
     pub(crate) seen: Vec<Context>,
     /// The time at which the state machine wants to be woken. The command [`TIMER`] + `at_ms` sets it to `at_ms`.
     timer_ms: Option<u64>,
-    /// The context of each call of `wake`.
+    /// The `Context` argument of each call of `StateMachine::wake`, which runs when the timer fires.
     pub(crate) woken: Vec<Context>,
 }
 

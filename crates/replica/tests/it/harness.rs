@@ -62,7 +62,7 @@ pub(crate) struct Faults {
     pub(crate) delay_ms_max: u64,
     pub(crate) disk_ms_max: u64,
     pub(crate) apply_ms_max: u64,
-    /// The chance in each millisecond that a node is isolated, in thousandths. This lasts up to 400 ms.
+    /// The chance in each millisecond that a node is isolated, in thousandths. The isolation lasts up to 400 ms.
     pub(crate) cut_permille: u64,
     /// The chance in each millisecond that a node crashes, in thousandths. It restarts after up to 300 ms.
     pub(crate) crash_permille: u64,
@@ -528,8 +528,10 @@ impl Clients {
         }
     }
 
-    /// Checks the answer to a proposal. The reply is the command's position in the list of applied commands. Each call must be answered only once. A
-    /// command without a key must come after all positions that callers had seen before the call. A retry must get the same position again.
+    /// Checks the answer to a proposal. The reply is the command's position in the list of applied commands. The rules:
+    /// - Each call is answered only once.
+    /// - A retry gets the same position again.
+    /// - For a command without a request key, the position is higher than any position returned before the call began.
     fn on_answer(&mut self, ticket: Ticket, outcome: Outcome) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
         let Ask::Add { command, keyed } = asked.what else { panic!("a read is not answered as a proposal") };

@@ -23,7 +23,7 @@ fn a_read_waits_until_the_applier_was_handed_its_index() {
     assert_eq!(solo.reads, [(Ticket(9), Ok(through))]);
 }
 
-/// The time that a read sees advances even if no entry is appended, so a lease that is stored in the state machine can expire.
+/// Reads get the current time even if no entry is appended. An application needs this to see that a deadline in its state has passed.
 #[test]
 fn the_time_of_a_read_passes_while_the_log_is_idle() {
     let mut solo = Solo::leader(|_| {});

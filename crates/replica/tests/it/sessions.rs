@@ -23,7 +23,7 @@ pub(crate) struct Script {
 #[derive(Clone, Debug)]
 pub(crate) enum Ask {
     Open(u128),
-    /// Adds an amount within a session. Fields: session, sequence, acknowledged sequence, amount.
+    /// Adds an amount to the state machine's sum, as a request in a session. Fields: session, sequence, acknowledged sequence, amount.
     Add(u128, u64, u64, u64),
     /// Adds an amount under a request key. Fields: key, amount.
     Key(&'static str, u64),
@@ -299,8 +299,8 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(2, 2, 0, 1), Err(ProposeError::Forgotten)),
             (0, Add(2, 4, 0, 1), ok(5)),
-            // The reply to the next command takes the total size of all sessions over the byte limit again. Sessions 2 and 3 then tie as the largest
-            // session, which must lose a reply. The new reply (in session 3) must not be evicted: the retry of the command must still get it.
+            // The next command again exceeds the byte limit of all sessions, so an old reply is evicted. The command's own reply must stay, although
+            // no session is larger than its session 3. The retry checks this.
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(2, 5, 4, 1), ok(8)),
@@ -328,14 +328,13 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // The key "d" is new, but the cluster refuses it as a possible retry of an evicted key. The evicted key "a" was logged at time
-                // `start`. Requests can be delayed by up to `KEY_DELAY_MS`, so "d" may also have been sent at time `start`.
+                // The key "d" is new, but is refused. It arrives at `start + KEY_DELAY_MS`, so it may have been sent as early as `start`. A key from
+                // that time ("a") was already evicted. So the cluster cannot rule out that "d" was also applied and evicted.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // The newest evicted key is now "b", which was logged at `start + 10`. The earliest possible send time of a request is its log time -
-                // its age - `KEY_DELAY_MS`. For the next two requests, this gives `start + 10` (not later than "b": refused) and `start + 11` (later
-                // than "b": accepted).
+                // The newest evicted key is now "b", logged at `start + 10`. A request with an unknown key is accepted only if
+                // `log time - age - KEY_DELAY_MS` is later than that. The next two requests give `start + 10` (refused) and `start + 11` (accepted).
                 (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
                 (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
                 (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),

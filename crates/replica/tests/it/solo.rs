@@ -38,9 +38,10 @@ pub(crate) struct Solo {
     /// The time of the last read that was served, in milliseconds since 1970.
     pub(crate) read_ms: u64,
     pub(crate) sent: Vec<(NodeId, PeerMessage)>,
-    /// Answers to operators, in order.
+    /// The replica's answers to leadership transfers and membership changes, oldest first.
     pub(crate) cluster_answers: Vec<(Ticket, ClusterOutcome)>,
-    /// Entries that the applier needs from the log. The test does not read them back.
+    /// The first and last index of each range of entries that the replica has asked to read from the log. `Solo` only records these requests; it does
+    /// not answer them.
     pub(crate) fetches: Vec<(Index, Index)>,
     pub(crate) diverged: Vec<(Index, Vec<NodeId>, bool)>,
     /// The reasons why messages of peers were refused, in order.
@@ -49,7 +50,8 @@ pub(crate) struct Solo {
     pub(crate) snapshots: Vec<Effect>,
     /// The proposal traces that the replica has reported with `Effect::Traced`, in order.
     pub(crate) traces: Vec<LeaderTrace>,
-    /// Records each `Effect::StartAbove` as `Some(known)` and each `Effect::Superseded` as `None`, in order.
+    /// The replica's reactions when a peer refuses this node's start number, in order. `Some(n)`: use a number above `n` (`Effect::StartAbove`).
+    /// `None`: stop the node (`Effect::Superseded`).
     pub(crate) starts: Vec<Option<u64>>,
 }
 

@@ -151,7 +151,8 @@ fn what_the_leader_refuses_is_told_with_the_reason() {
     assert_eq!(solo.cluster_answers.last(), Some(&(Ticket(3), given_up)));
 }
 
-/// A node that does not lead refuses the request of a peer at once. The leader answers it with the result.
+/// A peer forwards a request for a leadership transfer, and gets the answer. A follower answers that it is not the leader. A leader answers with the
+/// result of the request.
 #[test]
 fn a_peers_request_is_answered_to_the_peer() {
     let from = NodeId::new(3);

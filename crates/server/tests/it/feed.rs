@@ -1,4 +1,4 @@
-//! Batches, the feed and hooks over HTTP.
+//! Tests of the HTTP API for batch requests, the change feed and webhooks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -32,7 +32,8 @@ struct Heard {
 struct Answers {
     /// The last entry that the follower has acknowledged.
     last: EntryId,
-    /// Whether the follower has sent its seal in a heartbeat response. From then on, heartbeats must carry its last acknowledged entry.
+    /// Whether the follower has sent a heartbeat response with a non-zero `seal` field in this term. Only then does the simulator check that
+    /// heartbeats carry the id of the follower's last acknowledged entry.
     is_sealed: bool,
 }
 
@@ -68,8 +69,8 @@ impl Acknowledged {
         {
             heard.now.is_sealed |= *seal != 0;
             if *loss != 0 {
-                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Clear both of our copies: the current one
-                // (`now`) and the older one (`before`), which is used to check this turn's heartbeats.
+                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Forget them in `before` too, because this
+                // turn's heartbeats are checked against `before`.
                 (heard.now.last, heard.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }

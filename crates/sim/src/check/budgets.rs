@@ -28,8 +28,7 @@ struct Held {
 }
 
 impl Budgets {
-    /// Two simulated processes can run with the same id `node`. `Budgets` tracks each process separately. Switches the data that it uses for `node`
-    /// from one process to the other.
+    /// Switches this check to the records of the other process, when two simulated processes run with the same id `node`.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.led.exchange(node);
     }

@@ -13,7 +13,6 @@ impl<T> Default for ByNode<T> {
 }
 
 impl<T> ByNode<T> {
-    /// The value for `node`, if there is one.
     pub(super) fn get(&self, node: &NodeId) -> Option<&T> {
         self.0.get(place(*node))?.as_ref()
     }

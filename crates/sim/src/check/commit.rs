@@ -105,8 +105,8 @@ impl Commits {
         }
     }
 
-    /// Records that a full disk stopped the install of a snapshot that ends at `last`. Installing a snapshot at or below the
-    /// node's commit index normally breaks a rule; the retry of this install is exempt.
+    /// Records that a full disk stopped the install of a snapshot that ends at `last`. The node retries this install, although its commit index in
+    /// memory has already reached `last`. The check must not report that retry as the install of an outdated snapshot.
     pub(super) fn on_install_refused(&mut self, node: NodeId, last: EntryId) {
         self.refused.insert(node, last);
     }

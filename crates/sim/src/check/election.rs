@@ -1,5 +1,5 @@
-//! Election safety: at most one leader in a term, over the whole history of the run (thesis 3.4, figure 3.2), and what it rests on: at
-//! most one vote of a node in a term, even across its crashes.
+//! Checks election safety: each term has at most one leader during the whole run (thesis 3.4, figure 3.2). Also checks that a node votes for at most
+//! one candidate in each term, even if the node crashes.
 
 use std::collections::BTreeMap;
 

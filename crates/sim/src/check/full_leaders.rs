@@ -10,7 +10,7 @@ use super::violation::Violation;
 pub(super) struct FullLeaders(ByNode<(Term, u64)>);
 
 impl FullLeaders {
-    /// Two processes can run with the id `node`. Each has its own time as leader with a full disk. This call switches from one process to the other.
+    /// Switches this check to the records of the other process, when two simulated processes run with the same id `node`.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.0.exchange(node);
     }

@@ -182,5 +182,5 @@ fn state(bytes: &Bytes) -> String {
 /// The probability, in thousandths, that the final check restores a state machine from its snapshot after a command.
 const RESTORES_PER_MILLE: u64 = 100;
 
-/// The number of commands before the failing command that a failure report lists.
+/// A failure report shows the failing command and up to this many commands before it.
 const BEFORE_SHOWN: usize = 6;

@@ -412,7 +412,7 @@ fn told(reply: &Reply) -> String {
     }
 }
 
-/// Whether a command is about jobs.
+/// Whether a command belongs to the simulator's test machine `jobs`.
 pub(crate) fn is_job(command: &Command) -> bool {
     let machine = match command {
         Command::Define { canonical_json, .. } => return canonical_json.contains(r#""machine":"jobs""#),

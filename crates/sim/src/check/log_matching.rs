@@ -1,8 +1,8 @@
-//! Log matching (thesis 3.5, figure 3.2): one term and index name one entry with one predecessor, in every log for ever. By
-//! induction, two logs that share an entry share all before it; checking the predecessor is enough.
+//! Checks log matching (thesis 3.5, figure 3.2). Entries with the same term and index must have the same content and the same predecessor, in all
+//! logs and at all times. By induction, two logs that share an entry also share all earlier entries.
 //!
-//! This file also keeps a shadow copy of each node's log: the requested writes and the durable writes. No message may acknowledge more
-//! than is durable, and no restart may recover less.
+//! This file also tracks the requested writes and the durable writes of each node, in a shadow copy of its log. A node may acknowledge only durable
+//! data, and it must recover all durable data after a restart.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -146,7 +146,7 @@ impl Logs {
         self.shadows.exchange(node);
     }
 
-    /// Records that one of two processes running as `node` has ended. The durable data of that process is remembered as lost by the node.
+    /// Records that one of two processes with the id `node` has ended. The check treats the durable data of that process as data that the node has lost.
     pub(super) fn on_other_ended(&mut self, node: NodeId) {
         if let Some(shadow) = self.shadows.remove(&aside(node)) {
             self.note_lost(node, shadow);
@@ -443,8 +443,8 @@ impl Logs {
     }
 }
 
-/// Whether the log `recovered` and `hard_state` are a legal result of a crash. A legal result is the durable state plus a prefix
-/// of the pending writes; the last write of the prefix may be incomplete.
+/// Whether a node may have this hard state and this log after a crash. It must recover its durable state plus a prefix of its pending writes. The
+/// last write of the prefix may be incomplete.
 fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) -> bool {
     if shadow.hard_state == hard_state && shadow.durable == recovered {
         return true;

@@ -20,8 +20,8 @@ pub struct LogTime {
     times: BTreeMap<EntryId, u64>,
     /// The highest value of `timestamp_ms - uptime_ms / 2` among all entries so far.
     ///
-    /// A new maximum means that the timestamps advance more than half as fast as the cluster's uptime. That is a violation if the new entry's
-    /// timestamp is also too far ahead of the wall clocks.
+    /// An entry that does not raise this value may be far ahead of the wall clocks. Its timestamp has advanced at no more than half speed, which lets
+    /// the wall clocks catch up.
     start_ms: u64,
     /// The uptime of the first entry of each term.
     elected_ms: BTreeMap<Term, u64>,

@@ -27,12 +27,12 @@ pub struct Members {
 }
 
 impl Members {
-    /// Two processes can run with the id `node`, and each has its own recorded memberships. This call switches from one process to the other.
+    /// Switches this check to the records of the other process, when two simulated processes run with the same id `node`.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
     }
 
-    /// Rebuilds the memberships of a starting node from its compacted entries and its log.
+    /// Rebuilds a node's list of memberships when the node starts. `compacted` holds the ids of the entries before the start of `log`.
     pub(super) fn on_start(&mut self, node: NodeId, compacted: &[EntryId], log: &[Entry]) {
         self.known.extend(memberships(log));
         self.on_install(node, compacted);

@@ -1,9 +1,9 @@
-//! The rules that are checked during a run: the five safety properties of Raft (thesis figure 3.2) and the promises that durability,
-//! exactly-once and linearizable reads add to them.
+//! The rules that the simulator checks during a run: the five safety properties of Raft (thesis figure 3.2), durability, exactly-once commands and
+//! linearizable reads.
 //!
-//! The checks watch from outside: writes that the core asks for, syncs that returned, messages that left, entries that were
-//! applied, answers that clients got. They keep a history of the whole run and never ask a node what it believes, so a
-//! node that deceives itself is caught too. Every check costs about a map look-up for each event.
+//! The checks observe the nodes from outside: requested writes, completed syncs, sent messages, applied entries and replies to clients. The checks
+//! keep their own history of the whole run, so they also catch a node that is wrong about its own state. Each check costs about one map look-up per
+//! event.
 
 mod acknowledged;
 pub mod applied;
@@ -109,7 +109,8 @@ impl Checks {
         self.logs.on_older_copy(node);
     }
 
-    /// When two processes run as `node`, on its disk and on a copy, switches all checks to the records of the other process.
+    /// Switches the checks between two processes that both run as `node`. The checks keep separate data for each process, and use the data of one
+    /// process at a time.
     pub fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
         self.commits.exchange(node);
@@ -120,7 +121,7 @@ impl Checks {
         self.rounds.exchange(node);
     }
 
-    /// Records that one of two processes running as `node` has ended. The checks continue with the records of the current process.
+    /// Tells the checks that one of two processes running as `node` has ended. The checks must already be switched to the surviving process (see `exchange`).
     pub fn on_other_ended(&mut self, node: NodeId) {
         self.logs.on_other_ended(node);
     }
@@ -163,7 +164,7 @@ impl Checks {
         self.acknowledged.on_heartbeat((envelope.from, now_us), to, (round, held), base)
     }
 
-    /// Returns the entry that `node` acknowledged according to the leader's heartbeat of `round`, but only if the node has lost that entry.
+    /// Returns an entry that `node` acknowledged and then lost, if the leader's heartbeat of `round` must report that entry to the node.
     pub fn lost_by(&self, node: NodeId, leader: NodeId, term: Term, round: u64) -> Option<EntryId> {
         self.acknowledged.named(leader, node, term, round).filter(|named| self.lacks(node, *named))
     }
@@ -313,8 +314,8 @@ impl Checks {
         } else {
             matches!(envelope.message, Message::VoteResponse { granted: true, .. }).then_some(envelope.to)
         };
-        // Judge a vote by the time of the decision, not of the sending. While the vote waits for its sync, a second process of
-        // the same node may store newer data, and the vote would then look unsafe.
+        // A vote that was safe when the node decided on it stays safe. Checking it again now could raise a false alarm: while the vote waited for its
+        // sync, a second process with the same node id may have stored newer data, which the voter would seem to have lost.
         let is_forgotten = |candidate| {
             !self.fair_votes.contains(&(envelope.from, envelope.term, candidate))
                 && self.has_forgotten(envelope.from, envelope.term, candidate)

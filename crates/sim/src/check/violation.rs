@@ -11,7 +11,7 @@ pub struct Violation {
     pub kind: ViolationKind,
     /// The name of the rule, in a few words.
     pub rule: &'static str,
-    /// What broke the rule: nodes, entries, terms.
+    /// A description of the violation, with the nodes, entries and terms involved.
     pub what: String,
 }
 
@@ -57,6 +57,6 @@ pub struct Seen {
     pub leads: bool,
     /// The node's commit index.
     pub commit: Index,
-    /// Whether the node's disk is full. Then the node may hold entries, even committed ones, that it has never asked to write.
+    /// Whether the node's disk is full. If so, some entries, even committed ones, may be only in the node's memory, with no disk write started.
     pub paused: bool,
 }

@@ -1,30 +1,28 @@
-//! Dead messages: messages in flight that can never have an effect again. Removing them does not change which states are reachable.
+//! Dead messages: messages in flight that can never have an effect again.
 //!
-//! The model checker treats a dead message as lost, so it merges states that differ only by dead messages. The rules below use two definitions:
+//! The model checker drops dead messages, and so merges states that differ only by them. The nodes can still reach the same states.
 //!
-//! - The *lowest term* of a node is the term on its disk if a crash is still possible, and otherwise its current term. The lowest term never
-//!   decreases, so a dead message stays dead.
+//! Definitions:
+//!
+//! - The *lowest term* of a node is the term on its disk if a crash is still possible, and otherwise its current term. It never decreases, so a dead
+//!   message stays dead.
 //! - The *final term* is the highest term that the model checker allows.
 //!
-//! The rules:
+//! Rules:
 //!
-//! 1. *A response* (to a vote request, an append or a heartbeat) affects only a candidate or leader of its term, or a node in a lower term. So a
-//!    response is dead if its term is below the receiver's lowest term. If the two terms are equal, the response is dead unless the receiver is
-//!    candidate or leader in that term. The reason is that a new candidacy uses a higher term. A leader ignores vote responses, so a vote response of
-//!    the leader's lowest term is dead too.
+//! 1. *A response* is dead if its term is below the receiver's lowest term. If the two terms are equal, the response is dead too, with two exceptions:
+//!    - The receiver is a candidate in that term.
+//!    - The receiver is the leader of that term, and the message responds to an append or a heartbeat.
 //!
-//! 2. *A request* is dead if both of these conditions hold:
-//!    - The receiver only refuses the request and changes nothing. This holds if the request's term is below the receiver's lowest term. It also
-//!      holds for a vote request if the receiver has voted for another node in that term.
-//!    - The refusal is dead by rule 1. This holds if the sender is a follower whose lowest term is the final term. For a vote request, it also holds
-//!      if the sender is now a leader whose lowest term is the final term.
+//! 2. *A request* is dead if the receiver will only refuse it, and the sender will ignore the refusal.
+//!    - The receiver refuses a request whose term is below the receiver's lowest term. It also refuses a vote request of its lowest term if it has
+//!      voted for another node in that term.
+//!    - The sender ignores the refusal if it is a follower whose lowest term is the final term. A leader with that lowest term ignores only refused votes.
 //!
-//! 3. *`TimeoutNow`* starts an election only in its own term. A node in a lower term learns the term from the message, and a node in a higher term
-//!    ignores the message. So the message is dead if its term is below the receiver's lowest term. It is also dead if the receiver's lowest term is
-//!    the final term, because the receiver may start no further election.
+//! 3. *`TimeoutNow`* is dead if its term is below the receiver's lowest term. It is also dead if the receiver's lowest term is the final term,
+//!    because the receiver may start no further election.
 //!
-//! 4. *The leader of a term* is recorded, to check that each term has only one leader. The model checker forgets this leader when no node can win the
-//!    term any more: no node is a candidate in the term, and no node can be in a lower term again.
+//! The model checker also forgets the leader of a term when no node can win that term any more.
 //!
 //! A test checks these rules against the Raft core, in all states of small clusters: a dead message must change nothing, and the response to it must
 //! be dead. The rules can be disabled for a run of the model checker.

@@ -24,7 +24,7 @@ pub(super) struct Disk {
 /// A write that is not durable yet.
 #[derive(Clone, Hash)]
 pub(super) struct Pending {
-    /// The number of the core's newest write that was merged into this write.
+    /// The write number that the Raft core gave to this write. If several writes were merged, this is the number of the newest.
     pub(super) number: WriteNumber,
     pub(super) hard_state: Option<HardState>,
     pub(super) install: Option<Snapshot>,

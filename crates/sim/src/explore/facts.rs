@@ -5,7 +5,7 @@ use quorate_core::status::Role;
 /// A summary of one node's state (term, role, log and more). The model checker uses it to check the safety rules.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Facts {
-    /// The node's log in memory, as a list id in `Parts`.
+    /// The id of the node's in-memory log. `Parts::list` returns the list of entries for this id.
     pub log: u16,
     /// The node's log on disk, as a list id in `Parts`.
     pub disk: u16,
@@ -32,7 +32,7 @@ pub(super) struct May {
     pub(super) persist: bool,
     /// One of the writes under way installs a snapshot, so a crash may happen in the middle of the install.
     pub(super) name_install: bool,
-    /// The node may take a snapshot: it can apply more than its newest snapshot covers.
+    /// Whether the node may take a snapshot: it has committed, persisted entries that its newest snapshot does not cover.
     pub(super) snapshot: bool,
     /// The node may compact its log: its snapshot covers entries of the log.
     pub(super) compact: bool,

@@ -64,7 +64,7 @@ pub struct Fingerprints {
 pub enum Insert {
     /// The state's fingerprint is new, and was added to the set of visited states.
     New,
-    /// The fingerprint was already in the set.
+    /// The state's fingerprint was already in the set of visited states.
     Known,
     /// The state's fingerprint is new, but was not added because the set of visited states is full.
     Full,

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 #[derive(Default)]
 pub(super) struct Frontier {
     pieces: VecDeque<Vec<u8>>,
-    /// The number of states that were added.
+    /// The total number of states ever pushed to this queue.
     len: u64,
 }
 
@@ -30,7 +30,7 @@ impl Frontier {
         self.pieces.pop_front()
     }
 
-    /// How many states were added.
+    /// The total number of states ever pushed to this queue, including states that were taken out again.
     pub(super) fn len(&self) -> u64 {
         self.len
     }

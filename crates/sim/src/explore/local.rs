@@ -140,8 +140,8 @@ impl Local {
         Input::SnapshotTaken { last }
     }
 
-    /// Runs one turn with at most one input, and checks the node's invariants at each stage. `received` is the snapshot that comes
-    /// with the input, which a write may install.
+    /// Gives `input`, if any, to the Raft core and handles the core's output. Checks the node's invariants after each stage. If the input announces a
+    /// received snapshot, `received` is that snapshot.
     fn turn(&mut self, input: Option<Input>, received: Option<&Snapshot>, output: &mut Output) {
         let before = self.raft.clone();
         if let Some(input) = input {

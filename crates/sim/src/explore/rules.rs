@@ -94,7 +94,7 @@ fn check_voters(parts: &Parts, state: &State, node: usize) -> Result<(), Violati
     Err(Violation::safety("a leader is elected by a quorum of the members in force", what))
 }
 
-/// Two logs with an entry of the same id are equal up to it (log matching), on disk and in memory.
+/// Checks log matching, on disk and in memory: if two logs contain the same entry id, they must be identical up to that entry.
 fn check_logs(parts: &Parts, state: &State, changed: usize) -> Result<(), Violation> {
     let facts = parts.facts(state.nodes[changed]);
     for (place, local) in state.nodes.iter().enumerate() {

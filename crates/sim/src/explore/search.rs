@@ -1,8 +1,7 @@
-//! The breadth-first search over cluster states. It finds a broken rule by a shortest path.
+//! The model checker's breadth-first search over cluster states. If a rule can be broken, the search finds a shortest path to the violation.
 //!
-//! The search keeps five bytes of each state's fingerprint, and the whole state only until it is expanded. When a rule is broken, the
-//! search runs again, and records for each state the action that led to it and its number of new children. These counts give the path:
-//! states are numbered as they are found, so the children of a state follow the children of the previous state.
+//! To save memory, the search keeps only a five-byte fingerprint of each explored state, and no paths. When it finds a violation, it runs a second
+//! time and records how each state was reached.
 
 use crate::check::Violation;
 use crate::explore::action::Action;
@@ -31,7 +30,7 @@ pub enum Ended {
     Broken(Violation, Vec<Action>),
 }
 
-/// The result of a search.
+/// The result of the model checker's search over cluster states.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     /// How the search ended.

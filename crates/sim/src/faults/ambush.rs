@@ -20,8 +20,8 @@ use crate::scouts::Scouts;
 /// A condition that could make an isolated leader's lease outlast the promises of its voters.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Trap {
-    /// Before its isolation, the leader can reach only a minimal quorum, until the lease promises of all other nodes expire. The lease then needs a
-    /// promise from every node of that quorum. This tests that the leader does not count a node that has leases disabled.
+    /// Tests that the lease does not count a node that has leases disabled. The leader is first cut off from all nodes except a minimal quorum, so
+    /// the lease needs a promise from every node of that quorum.
     BareQuorum,
     /// The monotonic clocks drift apart at the maximum allowed rate: the leader's clock runs slow, and the other nodes' clocks run fast.
     ClocksApart,

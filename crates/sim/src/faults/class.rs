@@ -44,7 +44,7 @@ pub enum Class {
     SlowLink,
     /// The connections of one node are reset: the messages in flight are lost.
     Reset,
-    /// One kind of message does not pass.
+    /// The network drops all messages of one kind.
     KindLost,
     /// Large messages do not pass, small ones do.
     LargeLost,
@@ -74,7 +74,7 @@ pub enum Class {
     SyncError,
     /// One disk is full for a while.
     DiskFull,
-    /// A read fails.
+    /// A read from the disk returns an I/O error.
     ReadError,
     /// A write fails after its beginning was written.
     ShortWrite,

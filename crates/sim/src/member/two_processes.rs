@@ -26,8 +26,8 @@ impl Member {
     pub fn start_copy(&mut self, scene: &mut Scene) -> Result<(), Violation> {
         let Some(running) = self.running.as_ref().filter(|_| self.older.is_none()) else { return Ok(()) };
         let Some(DiskCopy { disk, start_shown }) = self.copy.take() else { return Ok(()) };
-        // Do not start a second process on the disk copy if it would use the same start id as the running process. Peers could not tell the two
-        // processes apart. This happens if the disk was copied before any peer had seen that start id (docs/backups.md).
+        // Do not start a second process if it would have the same `StartId` as the running process: peers could not tell the two apart. The ids are
+        // equal if the disk was copied before any peer had seen that id (docs/backups.md).
         if store::next_start(&disk, self.node) == Some(running.start_id()) {
             return Ok(());
         }
@@ -62,7 +62,7 @@ impl Member {
         self.start(scene)
     }
 
-    /// The node's process (older or newer) that `life` identifies, if it runs.
+    /// Returns the process that `life` identifies, if that process is running. A node can run as two processes, so the result is `self` or `self.older`.
     pub(crate) fn process(&mut self, life: Life) -> Option<&mut Member> {
         if self.lives(life) {
             return Some(self);

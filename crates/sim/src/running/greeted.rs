@@ -80,8 +80,9 @@ impl Greeted {
             return Ok(false);
         }
         let what = || format!("{} votes for {candidate} in {term}: {}", raft.node(), raft.status());
-        // An unsafe vote despite a peer's warning is allowed once the node has recovered its lost entries. The node may also have lost a vote for a
-        // term above the current leader's term. It cannot recover that vote, so it may unknowingly vote against it.
+        // After a peer has warned the node that its disk is outdated, the node must not vote until it has recovered its lost entries. Even then it
+        // may vote twice in one term, because it cannot recover a lost vote for a term above the current leader's term. This check tolerates that
+        // case.
         let has_caught_up = self.has_reacted && !scene.checks.is_older_copy(raft.node());
         if self.is_told && !has_caught_up {
             let rule = "a node that holds less than it acknowledged does not vote";

@@ -72,7 +72,7 @@ const LEARNER: Changes = Changes { learner: true, promote: true, ..Changes::NONE
 #[test]
 fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
-    // These budgets let a node take a snapshot after a membership change, and crash before it compacts its log.
+    // These search limits allow the following sequence: the membership changes, a node takes a snapshot, and the node crashes before it compacts its log.
     let taken = Budgets { crashes: 1, snapshots: 1, installs: 1, ..ONE_CHANGE };
     let broken_off = Budgets { crashes: 1, ..ONE_SNAPSHOT };
     for (bounds, states, depth) in [
@@ -165,8 +165,8 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
     check_nothing_is_missed(led(3, 2, once(ONE_TRANSFER)));
     check_nothing_is_missed(changing(led(3, 1, ONE_CHANGE), 0, REMOVE));
     check_nothing_is_missed(changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE));
-    // The next search includes a message that can never be delivered: the `TimeoutNow` of the removed leader. Its delivery would start an election,
-    // but `campaigns: Some(0)` forbids elections.
+    // Also check a state search with an undeliverable message: the `TimeoutNow` from a removed leader. Its delivery would start an election, but
+    // `campaigns: Some(0)` forbids elections.
     let unheard = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
     check_nothing_is_missed(changing(led(3, 2, unheard), 0, REMOVE));
     check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, VOTER));
@@ -214,8 +214,8 @@ mod planted {
     use super::{LEARNER, LIMITS, ONE_CHANGE, ONE_SNAPSHOT, REMOVE, VOTER};
     use super::{at_figure_8, bounds, changing, led, staying};
 
-    /// Plants `bug`, and checks that the state search reports a violation of `rule`. The search runs twice: once it drops messages that have no
-    /// effect, and once it keeps them. Both runs must reach the violation in the same number of steps.
+    /// Plants `bug`, and checks that the state search reports a violation of `rule`. The search runs twice. The first run drops messages that have no
+    /// effect, and the second run keeps them. Both runs must reach the violation in the same number of steps.
     fn check(bug: Bug, bounds: Bounds, rule: &str) {
         let found = [true, false].map(|forgets_dead| {
             plant(Some(bug));

@@ -28,15 +28,15 @@ enum Mistake {
     NoRestore,
     /// The state machine panics at its fifth command.
     Panics,
-    /// Decoding a command keeps only the lowest eight bits of the number of coins.
+    /// Planted bug: decoding a command truncates the command's `coins` field to eight bits.
     LossyCommand,
-    /// Decoding a reply fails if its count is 7.
+    /// Planted bug: decoding a reply fails if the reply's `commands` field is 7.
     LossyReply,
     /// `wake` changes the state differently on each instance of the state machine.
     WakeOfItsOwn,
     /// `wake_at_ms` differs between instances of the state machine.
     TimerOfItsOwn,
-    /// `restore` loses the timer.
+    /// Planted bug: the state machine loses its timer when it restores a snapshot.
     TimerForgotten,
 }
 
@@ -47,7 +47,7 @@ struct Jar {
     coins: u64,
     commands: u64,
     secret: u64,
-    /// The time of the state machine's repeating timer, which resets `coins`. It is 0 until the first command.
+    /// The time at which the state machine's timer fires next, or 0 before the first command.
     empty_at_ms: u64,
 }
 

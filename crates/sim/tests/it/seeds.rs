@@ -44,7 +44,8 @@ fn fresh_seeds_hold_and_the_faults_that_they_draw_happen() {
     }
 }
 
-/// Regression test: a lease bug shows only for milliseconds. Without a fault aimed at that moment, no seed caught five of six planted lease bugs.
+/// Regression test: a lease bug is visible only for a few milliseconds, so the simulator needs a fault that targets that moment. Without this fault,
+/// five of six planted lease bugs went undetected.
 #[test]
 fn an_ambush_asks_a_leader_with_a_lease_after_another_has_written() {
     let mut sum = quorate_sim::world::Report::default();

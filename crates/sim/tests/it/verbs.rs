@@ -19,7 +19,7 @@ fn check(line: &str, code: i32, words: &[&str]) -> String {
     text
 }
 
-/// An empty folder of this test alone.
+/// Returns the path of a temporary folder for one test. Deletes the folder if an earlier run left it behind.
 fn folder(name: &str) -> PathBuf {
     let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = fs::remove_dir_all(&folder);

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// An authority with a folder for its certificates.
+/// A certificate authority for tests, with a temporary folder for its certificates.
 struct Issuer {
     authority: Authority,
     dir: TempDir,

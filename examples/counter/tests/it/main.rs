@@ -1,4 +1,4 @@
-//! The counter as a user runs it: three processes, three folders.
+//! Tests the counter example end to end, with three processes that each have their own data folder.
 
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener};

@@ -4,17 +4,17 @@
 
 use std::collections::BTreeMap;
 
-/// The calls and answers of a run, on many objects.
+/// The input of a linearizability check: all operations that clients called during a run, with their answers.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    /// The operation that each busy process has open, as its position in `operations`.
+    /// Maps each client that waits for an answer to the position of its operation in `operations`.
     open: BTreeMap<u64, usize>,
     /// The number of calls and answers so far, used as a logical clock. Invariant: no time in `operations` is higher.
     events_len: u64,
 }
 
-/// One operation on one object.
+/// One call by a client in a linearizability test, such as a read of a register, with its answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
     /// The logical process (a client) that called this operation.
@@ -43,14 +43,14 @@ pub struct Answered {
 pub struct Object {
     /// The data type of the object.
     pub kind: Kind,
-    /// The number that distinguishes objects of the same kind.
+    /// Identifies the object among those of its kind, for example 2 for "register 2".
     pub number: u64,
 }
 
 /// The data type of an object that clients read and write in a linearizability test.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
-    /// A number that is written and read; 0 at first.
+    /// A register that holds one number, initially 0. Clients read it and overwrite it.
     Register,
     /// A list that grows at its end; empty at first. No value is appended twice.
     List,
@@ -63,7 +63,7 @@ pub enum Kind {
 /// The kind and the arguments of an operation that a client calls on a register, list, counter or instance.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Call {
-    /// Reads an object of any kind.
+    /// Reads the current value of a register, list, counter or instance.
     Read,
     /// Writes a register.
     Write(u64),

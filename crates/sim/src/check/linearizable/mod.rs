@@ -1,9 +1,10 @@
-//! Linearizability (Herlihy and Wing 1990): what clients saw is what one copy of the state would have shown them, each
-//! operation taking effect at one moment between its call and its answer.
+//! Checks linearizability (Herlihy and Wing 1990). To clients, the cluster must behave like a single copy of the state. Each operation must appear to
+//! take effect at one moment between its call and its answer.
 //!
-//! There are two checkers. [`witness`] knows the order, because the log gives every write its index: it needs no search, but it trusts
-//! the index in the answer. [`search`] trusts nothing but what clients saw and when: it looks for an order that explains all answers,
-//! for each object separately. It is slower, and checks histories of real processes as well.
+//! There are two checkers:
+//! - [`witness`] orders the operations by the log indexes in their answers. It needs no search, but it trusts these indexes.
+//! - [`search`] uses only the calls, the answers and their times. For each object, it searches for an order of operations that explains all answers.
+//!   It is slower, but it can also check histories of real processes.
 //!
 //! Reading order: [`history`] (the records), [`model`] (the possible answers of an object), [`search`] (the checker). Three modules test the checker:
 //! [`plain`] (simple reference objects), [`brute`] (a checker that tries every order) and [`random`] (random histories).

@@ -7,7 +7,7 @@ use crate::check::linearizable::history::{Answer, Call, Event, History, Kind, Ob
 use crate::check::linearizable::plain::Objects;
 use crate::rng::Rng;
 
-/// How large a history is, and what happens in it.
+/// The parameters for generating a random history of client operations.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Shape {
     /// The number of operations in the history.

@@ -285,8 +285,8 @@ fn length_seen(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// Maps each position of the tested list to the value that the clients' answers show there. If two answers disagree, it does not matter which value
-/// is kept: such a history is not linearizable in either case.
+/// Reconstructs a list from the answers to its appends and reads. Returns a map from list position to value. If two answers disagree about a
+/// position, either value may be kept: the history is not linearizable anyway.
 fn shown_places(answered: &[&Operation]) -> BTreeMap<u64, u64> {
     let mut places = BTreeMap::new();
     let mut longest: &[u64] = &[];

@@ -35,7 +35,7 @@ pub(crate) async fn authorize(
     let Access::ByCertificate(shown) = access else { return Ok(()) };
     let machine = match read_path(pattern, parts.uri.path()) {
         Ok(path) => path.into_iter().find(|(name, _)| *name == "machine").map(|(_, machine)| machine),
-        // The path cannot be decoded, so the request will be refused later. Until then, check the role against an empty machine name.
+        // The URL path cannot be decoded, so a later step will refuse the request. The permission check below still runs, with an empty machine name.
         Err(_) => Some(String::new()),
     };
     let identified = identify(app, shown.as_ref(), &parts.headers).await;
@@ -57,7 +57,7 @@ pub(crate) async fn authorize(
     Ok(())
 }
 
-/// Authenticates the caller. If the roles of a certificate holder cannot be read, returns the caller without roles, and the read error.
+/// Authenticates the caller. If the caller has a certificate but its roles cannot be read, the result holds the read error and a `Caller` with no roles.
 async fn identify(
     app: &App,
     shown: Option<&Shown>,
@@ -131,7 +131,7 @@ pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     Ok(table)
 }
 
-/// Checks that the caller of an open stream still has the roles with which it opened the stream.
+/// Checks that the caller of a stream or of a slow request still has the roles that it had when the request began.
 pub(crate) async fn recheck(app: &App, caller: Option<&Caller>) -> Result<(), Failure> {
     let Some(caller) = caller else { return Ok(()) };
     let is_unchanged = match caller.token {
@@ -224,12 +224,68 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+    use std::sync::Arc;
+
+    use axum::body::Body;
+    use axum::extract::Request;
     use quorate_api::access::Grant;
     use quorate_machine::{AccessChange, Command, Hash, Principal};
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::ReceiverStream;
 
-    use super::recheck;
+    use super::{TABLE_AGE_MAX, recheck};
+    use crate::admission::answer;
     use crate::caller::Caller;
+    use crate::connection::{Access, Connection};
     use crate::routes::tests::Guarded;
+
+    /// Sends a request with the token of the operator `p0`, and returns the answer. Revokes `p0` after the server has accepted the headers.
+    /// The body arrives two seconds after the revocation.
+    async fn ask_while_revoked(method: &str, path: &str, kind: &str, parts: &[&'static str]) -> String {
+        let guarded = Guarded::start(&[Grant::operator(), Grant::operator()], 4).await;
+        let (sender, body) = mpsc::channel::<io::Result<&str>>(1);
+        let request = Request::builder().method(method).uri(path).header("authorization", "Bearer p0");
+        let request = request.header("content-type", kind).body(Body::from_stream(ReceiverStream::new(body)));
+        let connection =
+            Arc::new(Connection::new(Arc::clone(&guarded.app.budget), Access::ByCertificate(None)));
+        let client = async {
+            // The channel holds one part. So the second `send` returns only after the server has begun to read the body.
+            sender.send(Ok("")).await.unwrap();
+            sender.send(Ok("")).await.unwrap();
+            guarded
+                .app
+                .node
+                .propose(Command::Access(AccessChange::Revoke { name: "p0".to_owned() }))
+                .await
+                .unwrap();
+            tokio::time::sleep(2 * TABLE_AGE_MAX).await;
+            for part in parts {
+                let _ = sender.send(Ok(part)).await;
+            }
+            drop(sender);
+        };
+        let server = async {
+            let answered = answer(&guarded.app, &connection, request.unwrap()).await;
+            axum::body::to_bytes(answered.into_body(), 1 << 20).await.unwrap()
+        };
+        String::from_utf8_lossy(&tokio::join!(server, client).0).into_owned()
+    }
+
+    /// Regression test: a revoked operator could give itself a new token, with a request whose body it had held back.
+    #[tokio::test]
+    async fn a_body_that_arrives_after_the_revocation_is_refused() {
+        let body = [r#"{"roles":["operator"]}"#];
+        let told = ask_while_revoked("PUT", "/v1/principals/back", "application/json", &body).await;
+        assert!(told.contains("p0 was revoked"), "{told}");
+    }
+
+    #[tokio::test]
+    async fn a_batch_ends_with_its_first_line_after_the_revocation() {
+        let lines = [concat!(r#"{"machine":"lifecycle","id":"a","event":"start"}"#, "\n"); 2];
+        let told = ask_while_revoked("POST", "/v1/proposals", "application/x-ndjson", &lines).await;
+        assert!(told.contains("p0 was revoked") && told.lines().count() == 1, "{told}");
+    }
 
     /// Regression test: a client with a certificate kept its roles in an open stream after an operator had revoked them.
     #[tokio::test]
@@ -251,6 +307,11 @@ mod tests {
             change(add("reader")).await;
             assert!(recheck(app, Some(&caller)).await.is_err(), "{name} has a lower role");
         }
+        let namesake = Caller { name: "p0".to_owned(), grants: vec![Grant::operator()], token: None };
+        assert!(
+            recheck(app, Some(&namesake)).await.is_err(),
+            "a certificate does not get the roles of a token"
+        );
         let node = Caller { name: "node 2".to_owned(), grants: vec![Grant::operator()], token: None };
         assert!(recheck(app, Some(&node)).await.is_ok(), "a node needs no entry in the table");
     }

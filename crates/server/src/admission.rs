@@ -6,7 +6,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -83,7 +83,12 @@ async fn admit(
     let mut call = Call::new(connection, pattern, head)?;
     let answering = match route.handler {
         Handler::Whole(handler) => {
+            let admitted = Instant::now();
             call.read_body(body, app.limits.body_bytes_max, app.timeouts.body).await?;
+            // A client could delay the body of its request on purpose, to act after its roles were revoked.
+            if admitted.elapsed() > BODY_DELAY_UNCHECKED_MAX {
+                Box::pin(access::recheck(app, call.caller.as_deref())).await?;
+            }
             handler(app.clone(), call)
         }
         Handler::Streaming(handler) => handler(app.clone(), call, body),
@@ -97,14 +102,15 @@ async fn admit(
     Ok(response)
 }
 
-/// Counts the memory of the answer until the connection has written it.
+/// Charges the size of the response to the server's memory budget until the response has been written to the connection.
 async fn hold_answer(app: &App, mut exchange: Exchange, reads: bool, response: Response) -> Response {
     if response.extensions().get::<Streamed>().is_some() {
         return response;
     }
     let (mut parts, body) = response.into_parts();
     let mut bytes = whole(body).await;
-    // If the memory budget is exhausted, replace only large answers to reads by "overloaded". For an applied write that error would be false.
+    // If the memory budget is exhausted, a large answer to a read is replaced by the error "overloaded". The answer to a write is never replaced,
+    // because the write may already be applied.
     if !exchange.grow(bytes.len()) && reads && bytes.len() > REQUEST_BYTES {
         let (refused, body) = overloaded().into_response().into_parts();
         parts = refused;
@@ -145,3 +151,5 @@ fn head_bytes(request: &Request) -> usize {
 
 /// The estimated memory for handling one request, in bytes, without its head and body.
 const REQUEST_BYTES: usize = 2_048;
+/// If the body of a request takes longer than this to arrive, the server checks the caller's roles a second time.
+const BODY_DELAY_UNCHECKED_MAX: Duration = Duration::from_millis(100);

@@ -657,7 +657,7 @@ pub(crate) mod tests {
             servers.push(Server::start_on(config.clone(), listeners).await.unwrap());
         }
         let server = servers.pop().unwrap();
-        server.node().wait(|status| status.feature_level >= 2).await.unwrap();
+        server.node().wait(|status| status.feature_level >= 4).await.unwrap();
         let token = Some(Hash(Sha256::digest("p0").into()));
         let principal = Principal { token, grants: vec![Grant::operator()], key: None };
         let add = AccessChange::Add { name: "p0".to_owned(), principal };
@@ -667,7 +667,13 @@ pub(crate) mod tests {
         let ask =
             || guarded.ask("GET", "/v1/machines?consistency=stale", &[("authorization", "Bearer p0")], "");
         assert_eq!(ask().await.0, 200);
-        // Keep sending requests while the other nodes stop: using a token must not extend the time for which the node trusts it.
+        let connection = Connection::new(Arc::clone(&guarded.app.budget), Access::ByCertificate(None));
+        let watch =
+            Request::get("/v1/watch").header("authorization", "Bearer p0").body(Body::empty()).unwrap();
+        let feed = answer(&guarded.app, &Arc::new(connection), watch).await;
+        assert_eq!(feed.status(), 200);
+        // Keep sending requests while the other nodes stop. The remaining node then has no leader, so it must soon refuse the token, even if the
+        // token is in constant use.
         let stop = async {
             for server in servers {
                 server.shutdown().await;
@@ -686,6 +692,9 @@ pub(crate) mod tests {
         let caller = Caller { name: "p0".to_owned(), grants: vec![Grant::operator()], token };
         let ended = crate::access::recheck(&guarded.app, Some(&caller)).await.unwrap_err();
         assert_eq!(ended.code(), quorate_api::problem::ProblemCode::NoLeader);
+        let feed =
+            tokio::time::timeout(Duration::from_secs(60), axum::body::to_bytes(feed.into_body(), 1 << 20));
+        feed.await.expect("the open feed ends").unwrap();
         guarded.server.shutdown_with_all().await;
     }
 

@@ -1,7 +1,7 @@
-// A client of a Quorate cluster. It has no dependencies, and needs no build step; the types are in quorate.d.ts.
+// A client of a Quorate cluster. It has no dependencies and needs no build step. The types are in quorate.d.ts.
 //
-// A call is repeated on other nodes until it has an answer, or until its time is over. Each write has an idempotency key, so the cluster applies it once, however often
-// it is sent. A rejection is an answer and no error.
+// The client retries a call on other nodes until it gets an answer or the call times out. Each write has an idempotency key, so the cluster applies a
+// repeated write only once. If the state machine rejects a write, the client returns the rejection and does not throw.
 
 /** A call that has no result. `fate` says whether it was applied: not_accepted, unknown or applied. `faults` has the mistakes in a definition. */
 export class QuorateError extends Error {
@@ -118,7 +118,7 @@ export class Client {
     }
   }
 
-  /** All changes from now on, or after a position. If a node fails, this goes on with another one, and misses nothing. */
+  /** Yields all changes from now on, or all changes after `options.position`. If a node fails, the client resumes from its last position on another node. */
   async *watch(options = {}) {
     const { machine, id, state } = check(options, "machine", "id", "state", "position");
     let { position } = options;
@@ -192,7 +192,7 @@ export class Client {
         if (answer.ok || text.startsWith('{"outcome"')) return text;
         failure = problemOf(text);
       } catch (error) {
-        // An argument that cannot be sent.
+        // `fetch` could not build the HTTP request, because an argument is invalid. A retry would not help.
         if (error instanceof TypeError && !error.cause) throw error;
         const refused = NOT_SENT.has(error.cause?.code) || method === "GET";
         failure = new QuorateError("no_answer", `no answer from ${this.#endpoints[this.#first]}: ${error.cause?.message ?? error.message}`, "", refused ? "not_accepted" : "unknown");

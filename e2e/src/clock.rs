@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::fault::NotPermitted;
 
-/// The folders that are searched for libfaketime, in `faketime/` and in `ARCHITECTURE/faketime/`.
+/// The system library folders. In each of them, the search for libfaketime tries the subfolders `*/faketime/` and `faketime/`.
 const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
 /// Fake wall clocks for the nodes of a test cluster. A test can shift the clock of each node separately.

@@ -258,12 +258,12 @@ impl Mesh {
         self.proxies[from][to].as_ref().map(|proxy| proxy.address.to_string())
     }
 
-    /// The wire for the bytes from one node to another.
+    /// Returns the handle that controls the proxied traffic from node `from` to node `to`.
     pub fn wire(&self, from: usize, to: usize) -> Arc<Wire> {
         Arc::clone(&self.wires[from][to])
     }
 
-    /// Applies a rule to all bytes that `node` sends.
+    /// Sets how the proxies treat all traffic from `node` to other nodes: they forward, delay, hold or drop it.
     pub fn from(&self, node: usize, rule: Rule) {
         self.wires[node].iter().for_each(|wire| wire.set(rule));
     }

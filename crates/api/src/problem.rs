@@ -13,7 +13,7 @@ pub const MEDIA_TYPE: &str = "application/problem+json";
 /// An error answer. It never holds a path of the server, a secret or a panic message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Problem {
-    /// The machine-readable kind of the problem.
+    /// The machine-readable error code.
     pub code: ProblemCode,
     /// A human-readable description of the error and its reason.
     pub detail: String,

@@ -30,7 +30,7 @@ pub enum TakeOutcome {
     Taken(Taken),
     /// No matching instance was found.
     None {
-        /// The number of attempts so far to take an instance. To continue waiting with the same idempotency key, send it as `?after=`.
+        /// The number of attempts so far to take an instance. To continue waiting with the same idempotency key, send this number as `?after=`.
         after: u64,
     },
     /// The machine, the state or the event does not exist, or the condition is not valid.

@@ -14,7 +14,7 @@ pub fn plain(text: &str) -> Cow<'_, str> {
     })
 }
 
-/// Like [`plain`], but line breaks stay.
+/// Escapes control and invisible characters, as [`plain`] does, but keeps line breaks.
 pub fn plain_lines(text: &str) -> Cow<'_, str> {
     if !text.chars().any(|c| c != '\n' && is_hidden(c)) {
         return Cow::Borrowed(text);
@@ -39,8 +39,8 @@ pub fn plain_json(json: String) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Whether a terminal does not show the character: control characters, bidirectional controls, line separators and characters without width.
-/// Joiners are not hidden characters, because some languages need them.
+/// Whether the character is invisible in a terminal: a control character, a bidirectional control, a line separator or a zero-width character.
+/// Returns false for zero-width joiners, because some languages need them.
 pub fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(

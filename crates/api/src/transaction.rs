@@ -11,7 +11,7 @@ use crate::proposal::Expect;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transaction {
-    /// The steps are applied in order, and each step sees the effects of the earlier steps.
+    /// The steps of the transaction. They are applied in order, and each step sees the effects of the earlier steps.
     pub steps: Vec<TransactionStep>,
 }
 
@@ -64,7 +64,7 @@ pub enum TransactionOutcome {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum StepOutcome {
-    /// The step has created an instance.
+    /// This step of the transaction created an instance.
     Created(Created),
     /// This step of the transaction moved an instance through a transition.
     Committed(Committed),

@@ -31,7 +31,7 @@ pub(crate) struct CompareArgs {
     /// Where the nodes keep their data while they run.
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Draws the rates into this file.
+    /// Writes a bar chart of the measured throughput to this SVG file.
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
 }

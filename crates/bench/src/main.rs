@@ -61,7 +61,7 @@ enum What {
     Server(Load),
     /// How much one slow follower (at half speed, stopped, or behind a slow link) lowers the throughput of three nodes.
     SlowFollower(Load),
-    /// How much slow clients lower the throughput: 1,000 that send a request byte by byte, and 200 that never finish their TLS handshake.
+    /// Measures the throughput loss caused by slow clients: 1,000 clients send a request byte by byte, and 200 never finish their TLS handshake.
     SlowClients(Load),
     /// How much 1,000 readers of the change feed lower the throughput.
     Watchers(Load),

@@ -213,7 +213,7 @@ async fn closed_loop(
     Ok(Measured::new(window, bytes, latencies.len() as u64, begin.elapsed(), latencies))
 }
 
-/// Keeps `window` reads, linearizable or stale, in flight for `seconds`.
+/// Measures reads for the given number of seconds. `window` is the number of concurrent reads. The reads are linearizable unless `stale` is true.
 async fn closed_loop_of_reads(
     node: &Node<Tally>,
     stale: bool,

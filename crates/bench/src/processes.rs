@@ -16,7 +16,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts a command.
+    /// Spawns a child process with piped stdin and stdout.
     pub(crate) fn start(command: &mut Command) -> Result<Process> {
         let mut child = command
             .stdin(Stdio::piped())

@@ -103,7 +103,7 @@ pub(crate) fn print_head() {
     );
 }
 
-/// Prints one row, or one JSON object.
+/// Prints a benchmark result as a table row or as a JSON object.
 pub(crate) fn print(measured: &Measured, json: bool) -> anyhow::Result<()> {
     if json {
         println!("{}", serde_json::to_string(measured)?);

@@ -47,7 +47,7 @@ impl Drop for Server {
 /// Three running servers, with one state machine instance for each concurrent proposal.
 pub(crate) struct Cluster {
     servers: Vec<Server>,
-    /// The addresses for clients.
+    /// The addresses on which the servers listen for clients.
     pub(crate) addresses: Vec<String>,
     client: Client,
     ids: Vec<String>,
@@ -198,7 +198,10 @@ impl Cluster {
         metric(&self.client.metrics().await?, "quorate_term")
     }
 
-    /// Returns three totals so far: the CPU time of the servers and this process in microseconds, the servers' fsyncs, and their written log bytes.
+    /// Returns three running totals:
+    /// - the CPU time in microseconds, summed over the servers and this process;
+    /// - the number of fsyncs on the servers;
+    /// - the number of bytes that the servers wrote to their logs.
     async fn totals(&self) -> Result<[u64; 3]> {
         let mut totals = [cpu_us(std::process::id())?, 0, 0];
         for server in &self.servers {

@@ -1,4 +1,4 @@
-//! Measures how much slow clients and readers of the change feed lower the throughput of proposals.
+//! Measures the loss of proposal throughput caused by slow clients or by readers of the change feed.
 
 use std::path::Path;
 use std::sync::Arc;

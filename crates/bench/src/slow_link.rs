@@ -40,7 +40,7 @@ impl SlowLink {
         &self.address
     }
 
-    /// Sets the limit in bytes a second; 0 for none.
+    /// Sets the bandwidth limit of the link in bytes per second; 0 means unlimited.
     pub(crate) fn limit(&self, bytes_per_s: u64) {
         self.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
     }

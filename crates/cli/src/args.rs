@@ -140,13 +140,13 @@ pub(crate) enum Command {
     Key(KeyCommand),
     /// Apply definitions of machines
     Apply {
-        /// TOML or JSON files
+        /// The files with the machine definitions, in TOML or JSON
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
     /// List the machines
     Machines {
-        /// The maximum number of machines
+        /// List at most this many state machines
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
     },
@@ -232,7 +232,7 @@ pub(crate) enum Command {
         /// The first revision [default: the oldest]
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// The maximum number of records
+        /// Show at most this many records of the instance's history
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
         /// Check the signature of each record, and fail if one is invalid
@@ -408,7 +408,7 @@ pub(crate) enum TokenCommand {
         #[arg(long)]
         certificate: bool,
     },
-    /// List the names and roles
+    /// List the users and programs with their roles
     List,
     /// Refuse a token from now on, on all nodes, or take the roles from a client certificate
     Revoke {
@@ -536,7 +536,7 @@ pub(crate) struct ProposeArgs {
 /// Flags of `check`.
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
-    /// TOML or JSON files
+    /// The files with the machine definitions to check, in TOML or JSON
     #[arg(required = true)]
     pub(crate) files: Vec<PathBuf>,
     /// Treat warnings as errors
@@ -651,7 +651,7 @@ pub(crate) struct RecoverArgs {
 pub(crate) struct ImportArgs {
     /// A CSV file with the columns `id`, and `event` or `to` (other columns become data), or a .jsonl file
     pub(crate) file: PathBuf,
-    /// The machine of the instances
+    /// The name of the state machine to import the rows into
     #[arg(long)]
     pub(crate) machine: String,
     /// Only check and count the rows
@@ -723,7 +723,7 @@ pub(crate) enum BackupCommand {
     Restore {
         /// The path of the backup file to restore
         file: PathBuf,
-        /// The data folder of the first node, which must not exist
+        /// The data folder to create for the first node of the new cluster. The folder must not exist yet
         #[arg(long, value_name = "NEW-DIR")]
         data_dir: PathBuf,
     },

@@ -47,7 +47,7 @@ impl Failure {
     /// The failure of a write. If the write was not accepted, the message says that nothing was changed.
     pub(crate) fn of_write(error: ClientError) -> Failure {
         let failure = Failure::from(error);
-        // Do not add "Nothing was changed" if the message of the cluster already says so.
+        // Do not append "Nothing was changed" to an error message that already says so.
         if failure.exit != Exit::Unavailable || failure.what.contains("nothing was changed") {
             return failure;
         }
@@ -87,7 +87,7 @@ impl From<ClientError> for Failure {
     }
 }
 
-/// The faults of a definition, as the server rendered them.
+/// Joins the validation errors of a machine definition into one text. The server has already formatted each error.
 fn faults(problem: &Problem) -> String {
     problem.faults.iter().map(|fault| format!("\n\n{}", fault.rendered.trim_end())).collect()
 }

@@ -47,7 +47,8 @@ struct Place {
     indent: usize,
 }
 
-/// Distributes the columns over lines. The lines after the first one start under the second column, or with a small indent if the first column is wide.
+/// Computes where each column starts, so that a table row wider than `line_width` wraps onto more lines. These extra lines start under the second
+/// column. If the first column is wide, they get only a small indent.
 fn places(widths: &[usize], line_width: Option<usize>) -> Vec<Place> {
     let room = line_width.unwrap_or(usize::MAX);
     let first = widths.first().map_or(0, |width| width + GAP);

@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 
-/// An instance on the command line.
+/// A parsed `MACHINE/ID` argument, which names one instance of a state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Target {
     pub(crate) machine: String,

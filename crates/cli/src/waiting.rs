@@ -18,8 +18,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The maximum number of endpoints that are asked.
 const ASKED_MAX: usize = 16;
 
-/// Watches the calls of a client. If there is no answer for a second, this asks every endpoint for the status of the cluster
-/// and writes the reason to stderr, once for each period without answers.
+/// Tells the user why a command is waiting. If `client` gets no answer for a second, this task asks the endpoints for the cluster status and prints
+/// the cause of the delay to stderr. It prints at most one message for each wait.
 pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: Duration) {
     let waits = || client.waiting().is_some_and(|time| time >= SILENCE_MAX);
     let timeout = humantime::format_duration(timeout);

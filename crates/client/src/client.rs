@@ -419,5 +419,6 @@ impl Attempts {
 
 /// The client retries a call only if at least this time is left before its deadline.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(200);
-/// The timeout of a status request to the remaining endpoints. It exceeds the one second for which a node waits for its peers.
+/// The timeout of each status request when the client asks several endpoints in parallel. It is longer than one second, because a node waits up to
+/// one second for its peers before it answers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -107,10 +107,10 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Endpoints with closed circuit breakers, none of them preferred.
+    /// Creates the list of endpoints. Initially all circuit breakers are closed, and no endpoint is preferred.
     ///
     /// # Errors
-    /// If the list is empty.
+    /// Fails if `endpoints` is empty.
     pub fn new(endpoints: Vec<Endpoint>, policy: &BreakerPolicy) -> Result<Endpoints, ConfigError> {
         if endpoints.is_empty() {
             let why = "at least one endpoint is needed".to_owned();
@@ -125,7 +125,7 @@ impl Endpoints {
         self.all.len()
     }
 
-    /// Always false: there is at least one endpoint.
+    /// Whether the list of endpoints is empty. Always false, because `new` requires at least one endpoint.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }

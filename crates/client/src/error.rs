@@ -102,11 +102,11 @@ pub enum FailureKind {
     NoListener,
     /// The client could not connect, for a reason other than "connection refused". The text is the reason.
     Unreachable(String),
-    /// There was no answer in this time, in milliseconds.
+    /// No answer arrived in time. The value is the timeout in milliseconds.
     TimedOut(u128),
     /// The connection broke after the request was sent.
     Broken(String),
-    /// The answer is larger than the limit of the client, in bytes.
+    /// The answer exceeds the client's size limit. The value is that limit in bytes.
     AnswerTooLarge(usize),
     /// The node answered that it cannot serve the request now.
     Problem(u16, Box<Problem>),

@@ -133,7 +133,7 @@ impl Exchange {
             .expect("all endpoints come from the settings")
     }
 
-    /// The request of one attempt, with the token of the client.
+    /// Builds the HTTP request for one attempt of `call`. Adds the client's authentication token, if there is one.
     fn request(&self, call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKind> {
         let mut request = request(call, times)?;
         if let Some(token) = &self.token {

@@ -10,8 +10,8 @@ use quorate_api::problem::Fate;
 pub struct RetryPolicy {
     /// Attempts at each endpoint, the first one included. At least 1.
     pub attempts_max: u32,
-    /// The maximum of the first delay. Each delay is a random value between zero and its maximum (full jitter), so that many clients that failed at the
-    /// same time do not retry at the same time.
+    /// The upper limit for the delay before the first retry. Each delay is random, between zero and its limit (full jitter), so that clients that
+    /// fail together do not all retry at the same time.
     pub delay_base: Duration,
     /// The upper limit for the delay before any retry. The exponential backoff stops growing at this value.
     pub delay_max: Duration,
@@ -28,7 +28,7 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// No retries.
+    /// Returns a policy without retries: the client sends a call to each endpoint at most once.
     pub fn never() -> RetryPolicy {
         RetryPolicy { attempts_max: 1, ..RetryPolicy::default() }
     }

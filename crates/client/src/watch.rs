@@ -108,7 +108,8 @@ impl Watch {
                     let (endpoint, detail) = (endpoint.to_owned(), format!("invalid event: {error}"));
                     return Err(ClientError::Malformed { endpoint, detail, fate: Fate::NotAccepted });
                 }
-                // Deliver the events that were parsed, then reconnect after them.
+                // Close the connection. The events already parsed are delivered first. Then the client reconnects and resumes from its last position
+                // in the change feed.
                 Some(Ok(Data::End(_)) | Err(_)) => {
                     self.open = None;
                     break;

@@ -1,10 +1,13 @@
-//! Membership changes (thesis chapter 4): the leader's side. A change is an entry, in force as soon as it is in a log, committed or not
-//! (4.1).
+//! The leader's side of membership changes (thesis chapter 4). A change is a log entry. It takes effect as soon as it is in a node's log, even before
+//! it is committed (thesis 4.1).
 //!
-//! Only one change is under way at a time, and none begins before an entry of the leader's own term is committed. Otherwise two leaders of
-//! different terms could each change one voter and split the cluster (a bug in Raft, found in 2015). The next leader completes an
-//! unfinished change: it leaves a joint membership once that is committed, and promotes learners that have caught up. A leader that is
-//! removed hands over and steps down when the membership without it is committed.
+//! Only one change runs at a time. A leader starts a change only after it has committed an entry of its own term. Otherwise two leaders of different
+//! terms could each change one voter and split the cluster (a bug in Raft, found in 2015).
+//!
+//! A new leader completes an unfinished change. Once a joint membership is committed, the leader appends the final membership. It also promotes
+//! learners that have caught up.
+//!
+//! If a change removes the leader itself, the leader waits until the final membership is committed. Then it tries to transfer the leadership, and steps down.
 
 use std::sync::Arc;
 
@@ -207,7 +210,7 @@ impl Raft {
                 *ticks = ticks.saturating_add(elapsed);
             }
         }
-        // The leader sends to removed nodes for a limited time only: a node that is gone would stay in the list for ever.
+        // The leader sends to a removed node only for a limited time. Otherwise a removed node that never answers would stay a peer for ever.
         let told_ticks = timeout.saturating_mul(TOLD_TIMEOUTS);
         leader.peers.retain(|_, peer| peer.departing_ticks.is_none_or(|ticks| ticks < told_ticks));
     }

@@ -184,6 +184,5 @@ const TERMS_PER_SECOND_MAX: u64 = 1 << 29;
 /// A node refuses terms above a limit that grows with the wall clock (see `term_max`). This is the minimum of that limit. It applies if the time is
 /// unknown or close to 1970.
 const TERM_MAX_WITHOUT_CLOCK: u64 = 1 << 40;
-/// A node refuses terms above a limit that grows with the wall clock (see `term_max`). This is the maximum of that limit. It keeps terms within the
-/// codec's range even if the clock is far ahead.
+/// A node never accepts a term above this value, even if its wall clock is far ahead (see `term_max`). This keeps terms within the codec's range.
 const TERM_MAX_EVER: u64 = 1 << 61;

@@ -53,7 +53,7 @@ use crate::types::{EntryId, Index, NUMBER_MAX, NodeId, Term};
 /// Why bytes could not be decoded.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum DecodeError {
-    /// The bytes end too early.
+    /// The input ends before the encoded value is complete.
     Truncated,
     /// The input has extra bytes after the end of the decoded value.
     Trailing,
@@ -79,10 +79,10 @@ impl Entry {
         ENTRY_HEADER_BYTES + self.payload.encoded_len()
     }
 
-    /// Appends the binary form.
+    /// Encodes this entry and appends the bytes to `out`.
     ///
     /// # Panics
-    /// If the command has 2^32 bytes or more, which `Config::validate` rules out.
+    /// If the entry's command has 2^32 bytes or more. `Config::validate` rules this out.
     pub fn encode(&self, out: &mut BytesMut) {
         let payload_len = u32::try_from(self.payload.encoded_len());
         let payload_len = payload_len.expect("commands are limited to less than 2^32 bytes");
@@ -129,7 +129,7 @@ impl Entry {
 }
 
 impl Payload {
-    /// The length of the binary form.
+    /// The length of the encoded payload in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         match self {
             Payload::Noop => 0,
@@ -147,10 +147,10 @@ impl Membership {
         5 * 2 + 8 * nodes + 16 * self.promotions.len() + addresses + 8
     }
 
-    /// Appends the binary form.
+    /// Encodes this membership and appends the bytes to `out`.
     ///
     /// # Panics
-    /// If a list has more than [`MEMBERS_LEN_MAX`] nodes, or an address is too long.
+    /// If a list in the membership has more than [`MEMBERS_LEN_MAX`] nodes, or an address is too long.
     pub fn encode(&self, out: &mut BytesMut) {
         let put_len = |out: &mut BytesMut, len: usize, len_max: usize| {
             assert!(len <= len_max, "members and their addresses are bounded");

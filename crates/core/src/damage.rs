@@ -33,7 +33,7 @@ enum Cure {
     Missing,
     /// A peer has sent the bytes of the entry, which wait for the next write.
     Came(Entry),
-    /// The bytes of the entry are in the write with this number, which is not durable yet.
+    /// The repaired entry is in a disk write that is not durable yet. The value identifies that write.
     Written(WriteNumber),
 }
 

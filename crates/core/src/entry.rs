@@ -10,7 +10,7 @@ use crate::types::{EntryId, NUMBER_MAX, NodeId, Term};
 /// One slot of the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
-    /// Term and index.
+    /// The term and index of this entry.
     pub id: EntryId,
     /// The leader's wall clock in milliseconds since 1970, never lower than that of the entry before.
     /// The only clock that `apply` sees.

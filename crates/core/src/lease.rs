@@ -25,7 +25,8 @@ impl Raft {
     pub(crate) fn on_clock(&mut self, monotonic_us: u64) {
         assert!(self.promised.clock_us <= Some(monotonic_us), "the monotonic clock never falls");
         if self.promised.clock_us.is_none() {
-            // First turn after a start: the node has forgotten its lease promises, so it does not vote for the full length of a promise.
+            // The node has just started and has forgotten its lease promises. An old promise may still be valid, so the node waits for the duration
+            // of one promise before it votes.
             self.promised.held_until_us = monotonic_us.saturating_add(self.promise_us());
         }
         self.promised.clock_us = Some(monotonic_us);

@@ -59,6 +59,6 @@ impl fmt::Display for Level {
     }
 }
 
-/// The newest version of the engine's rules. A release that changes how the engine applies entries raises it by one, and keeps the old
-/// behaviour while the level of the cluster is lower.
+/// The newest version of Quorate's own rules for applying entries (`Level::engine`). A release that changes these rules raises this version by one.
+/// That release must still follow the old rules while the cluster uses an older version.
 pub const ENGINE_LEVEL_MAX: u16 = 1;

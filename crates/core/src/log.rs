@@ -58,8 +58,8 @@ impl Hash for Writes {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WriteUnderWay {
     pub(crate) number: WriteNumber,
-    /// Once the write is durable, the log is persisted up to this index. Truncating the log lowers this index in all pending writes, because they
-    /// contain the removed entries and not their replacements.
+    /// Once this write is durable, the log is persisted up to this index. If the log is truncated before then, this index is lowered to exclude the
+    /// removed entries.
     pub(crate) through: Index,
     /// Whether the write contains entries or a snapshot, and not only term and vote.
     pub(crate) carries_log: bool,
@@ -392,10 +392,11 @@ impl Log {
         news
     }
 
-    /// Drops the oldest entries from memory, but only persisted and applied ones.
+    /// Drops the oldest entries from memory, but only if they are persisted and applied.
     ///
-    /// Entries after `replicated` are still needed by a peer, and may fill the whole window. Entries up to `replicated` are dropped early, so that
-    /// new entries reuse their memory while it is in the CPU cache. A few stay, in case this node becomes the leader and must send them.
+    /// - On a leader, a peer still needs the entries after `replicated`. They are dropped only if the memory limit is exceeded.
+    /// - Entries up to `replicated` are dropped early, so that new entries reuse their memory while it is in the CPU cache. A few of them stay,
+    ///   because a follower may become the leader and then need to send them.
     pub(crate) fn evict(&mut self, applied: Index, replicated: Index) {
         let bound = applied.min(self.persisted);
         while self.window_bytes > self.window_bytes_max && self.window_first() <= bound {
@@ -409,7 +410,7 @@ impl Log {
         }
     }
 
-    /// Removes the oldest entry from memory. It is committed.
+    /// Removes the oldest entry from memory. That entry must already be committed.
     fn forget_first(&mut self) {
         let bytes = self.window.pop_front().expect("the window holds an entry").window_bytes();
         self.window_bytes -= bytes;

@@ -43,13 +43,13 @@ impl Raft {
         // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
         // timestamps and timers would stop for an hour.
         //
-        // The two uptimes are halved before the subtraction. Halving their difference would always give 0 for entries that are 1 ms apart.
+        // Compute `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are 1 ms apart.
         let slow = before.saturating_add(self.uptime_ms() / 2 - self.log.last_uptime_ms / 2);
         if reached == 0 {
             return slow;
         }
-        // The peers' clock readings may be old, for example after this process was suspended. So allow the timestamp to be up to `age_ms` ahead of
-        // the readings. Otherwise the timestamp would lie in the past, and a timer that the entry sets would fire early.
+        // The clock values that the peers last reported may be old, for example after this process was suspended. The new entry's timestamp may
+        // therefore exceed these values by their age. A timestamp in the past would make the entry's timers fire early.
         let age_ms = self.led_ms() - leader.clocks.read_after_ms;
         let ahead_ms = if planted::is(Bug::OldClocksHoldTimeBack) { bound } else { bound.max(age_ms) };
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)

@@ -87,12 +87,12 @@ pub enum ClusterRefusal {
     },
     /// The requested leader is not a voter.
     NotVoter(NodeId),
-    /// Another transfer is under way.
+    /// Another leadership transfer is under way.
     TransferUnderWay {
         /// The target of the leadership transfer that is under way.
         to: NodeId,
     },
-    /// No other voter can take over the leadership: none has answered within the election timeout and can accept entries.
+    /// No other voter can take over the leadership. Each one has been silent for an election timeout, or cannot accept entries.
     NobodyElse,
     /// The successor has not caught up and won an election within an election timeout. The old leader continues.
     NotTakenOver {
@@ -128,18 +128,18 @@ impl std::fmt::Display for ClusterRefusal {
             ClusterRefusal::AlreadyMember(node) => {
                 write!(
                     f,
-                    "node {} is a member already, at another address: remove it first, then add a new id",
+                    "node {} is a member already, at another address: leave the id out to add a new node",
                     node.get()
                 )
             }
             ClusterRefusal::AddressUsed { by } => {
-                write!(f, "node {} has this address: remove it first", by.get())
+                write!(f, "node {} has this address: use another address", by.get())
             }
             ClusterRefusal::AddressInvalid => {
                 write!(f, "an address is host:port of 1 to {ADDRESS_BYTES_MAX} bytes")
             }
             ClusterRefusal::NotMember(node) => {
-                write!(f, "node {} is not a member, or is not a voter", node.get())
+                write!(f, "node {} is not a member (a node to be replaced must be a voter)", node.get())
             }
             ClusterRefusal::LastVoter => {
                 f.write_str("the last voter cannot be removed: add another voter first")

@@ -49,7 +49,8 @@ impl Default for Standing {
 /// A loss of acknowledged entries that a peer has reported to the leader (`behind.rs`).
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Loss {
-    /// The peer's random id for this data loss, never 0. With it the peer ignores the leader's answers about an earlier loss.
+    /// A random number, never 0, that the peer chose when it reported its lost entries. The leader repeats the number in its answers, so the peer can
+    /// ignore answers to earlier reports.
     pub number: u64,
     /// The last entry of the leader's log when the leader learned that the peer had lost data. The peer counts in quorums again once it holds this entry.
     pub through: EntryId,
@@ -85,7 +86,7 @@ pub enum Message {
     /// Voter to pre-candidate or candidate, instead of a refusal: entries that the candidate's log lacks. The candidate appends them to its
     /// log and asks again (`donation.rs`).
     Donation {
-        /// The last entry of the candidate's log, which the voter holds too.
+        /// The id of the candidate's last entry. The voter's log also contains this entry.
         prev: EntryId,
         /// Consecutive entries; the first has index `prev.index + 1`.
         entries: Vec<Entry>,
@@ -152,7 +153,8 @@ pub enum Message {
         /// For this many microseconds of its own clock, counted from the arrival of the heartbeat, the peer votes for no other node, not
         /// even after a crash (thesis 6.4.1). 0 if the peer promises nothing.
         promise_us: u64,
-        /// The random id of the peer's data loss if the peer is behind, else 0. The peer sends an id only after it has persisted its `behind` flag.
+        /// Normally 0. If the peer has lost acknowledged entries, it reports that with a random number here, which the leader repeats in its answers.
+        /// The peer persists its `behind` flag before it sends this report.
         loss: u64,
         /// A keyed hash of the term ([`seal`](crate::seal)). The leader returns it in heartbeats, as proof that the peer has answered in this term.
         seal: u64,

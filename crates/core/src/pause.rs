@@ -84,7 +84,7 @@ impl Raft {
         }
     }
 
-    /// The ticks until the next write attempt on a full disk. `None` if the node is not paused, or an attempt is under way.
+    /// The ticks until the node retries a write that failed because the disk was full. `None` if no retry is needed, or a retry is already under way.
     pub(crate) fn next_pause_ticks(&self) -> Option<u64> {
         let pause = self.pause.filter(|pause| pause.trying.is_none());
         pause.map(|pause| pause.retry_in_ticks)

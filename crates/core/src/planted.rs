@@ -192,7 +192,7 @@ pub enum Bug {
     LeaseByWallClock,
     /// Planted bug: a leader still answers reads by its lease during a transfer.
     TransferKeepsLease,
-    /// Planted bug: a late TimeoutNow also cancels promises made after it was sent.
+    /// Planted bug: a delayed `TimeoutNow` message cancels even lease promises that are newer than the message.
     OldWordFreesVoters,
     /// Planted bug: a node votes at once after a restart, although a leader's lease may still rely on the node's promise not to vote.
     RestartedFollowerVotes,

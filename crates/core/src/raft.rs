@@ -421,8 +421,8 @@ impl Raft {
         self.set_hard_state(HardState { term, vote: None, ..self.hard_state });
     }
 
-    /// Changes term and vote. If the term changes, unsent votes and acknowledgements of the old term are dropped: the next write may not
-    /// contain the data that they confirm.
+    /// Changes term and vote. If the term changes, this drops the unsent votes and acknowledgements of the old term. They could confirm data that
+    /// will now never reach the disk.
     pub(crate) fn set_hard_state(&mut self, hard_state: HardState) {
         assert!(hard_state.term >= self.hard_state.term, "terms only rise");
         if hard_state.term == self.hard_state.term {

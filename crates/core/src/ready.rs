@@ -71,7 +71,7 @@ pub enum Input {
     /// Whether the state machine waits for entries that are being read back from the log. Sent when such a read begins and when it ends. A
     /// leader uses it to detect a hanging disk.
     ReadingBack(bool),
-    /// This node took a snapshot of its own state that ends with this entry, and it is durable.
+    /// This node has taken a snapshot of its own state. The snapshot is durable.
     SnapshotTaken {
         /// The last entry that the snapshot covers.
         last: EntryId,
@@ -190,7 +190,7 @@ impl Barrier {
         Barrier { number, messages }
     }
 
-    /// The write that the messages wait for.
+    /// The number of the disk write that must be durable before this barrier releases its messages.
     pub fn number(&self) -> WriteNumber {
         self.number
     }
@@ -210,7 +210,7 @@ impl Barrier {
 pub struct Durable(WriteNumber);
 
 impl Durable {
-    /// Attests that all writes up to `number` are durable. Only the log may call this (tidy checks it).
+    /// Attests that all writes up to `number` are durable. Only the log may call this function; the lint `cargo xtask tidy` enforces that rule.
     pub fn attest(number: WriteNumber) -> Durable {
         Durable(number)
     }
@@ -241,8 +241,8 @@ pub struct Fetch {
 pub enum FetchFor {
     /// The peer needs entries that the leader no longer has in memory. The answer is [`Input::Fetched`].
     Append,
-    /// The peer has lost entries, or is a candidate that needs more entries to become the leader. The caller delivers the entries with
-    /// [`Input::FetchedForRepair`].
+    /// The peer has lost entries, or is a candidate that needs more entries to become the leader. The caller reads the entries from disk and passes
+    /// them to the core in [`Input::FetchedForRepair`].
     Repair,
 }
 
@@ -270,7 +270,7 @@ pub enum ClusterEnd {
     /// The request succeeded: the membership change is committed, or the target of the transfer already leads. A node that was added as a
     /// voter starts as a learner, and is promoted automatically.
     Done {
-        /// For a membership change: the added node, if any. For a request to transfer the leadership to the current leader: that leader.
+        /// The node that the request added, if any. If the request was a leadership transfer to the current leader, this is the leader's id instead.
         node: Option<NodeId>,
     },
     /// This node has stopped leading during a transfer. Most likely the successor leads, or will lead in a moment.
@@ -408,7 +408,8 @@ pub enum Fact {
     Clock {
         /// The member whose wall clock was compared with the clocks of a quorum.
         node: NodeId,
-        /// How many milliseconds the member's clock is ahead of the quorum's time; negative if it is behind.
+        /// The member's clock skew in milliseconds: positive if its clock is ahead, negative if it is behind. The reference is the latest time that
+        /// the clocks of a quorum have all reached.
         by_ms: i64,
         /// Whether the clock skew exceeds `Config::clock_skew_max_ms`.
         is_off: bool,

@@ -100,8 +100,8 @@ impl Raft {
         self.send(peer, Message::RepairRequest { wanted: self.wanted(), state_behind });
     }
 
-    /// Any node answers a repair request, independent of its role and term, with the entries that it holds under exactly these ids. If it has
-    /// compacted them, it offers its snapshot.
+    /// Answers a peer's repair request, in any role and any term. This node sends the requested entries that it holds; both term and index must
+    /// match. If this node has compacted the entries, it offers its snapshot instead.
     pub(crate) fn on_repair_request(&mut self, from: NodeId, wanted: &[EntryId], behind: Option<EntryId>) {
         if let Some(behind) = behind {
             self.learn_from_lost_state(from, behind);
@@ -142,13 +142,12 @@ impl Raft {
         is_free
     }
 
-    /// Handles a voter's report that it has lost its snapshot. The parameter `behind` is the last entry that the voter has compacted.
+    /// Handles a voter's report that it has lost its snapshot. The report names the last entry that the voter has compacted.
     ///
-    /// The leader treats the report as one acknowledgement of the entries up to that entry. The leader still needs a quorum to commit them, because
-    /// the report may be false.
+    /// The leader counts the report as that voter's acknowledgement of all compacted entries. The report may be false, so a commit still needs a quorum.
     ///
-    /// This prevents a deadlock: the voter cannot send a normal acknowledgement until it gets a new snapshot, and the leader cannot take that
-    /// snapshot until it commits the entries.
+    /// Counting the report prevents a deadlock: the voter cannot send a normal acknowledgement until it gets a new snapshot, and the leader cannot
+    /// take that snapshot until it commits the entries.
     fn learn_from_lost_state(&mut self, from: NodeId, behind: EntryId) {
         let RoleState::Leader(leader) = &self.role else { return };
         let membership = self.membership();

@@ -14,7 +14,7 @@ pub(crate) enum RoleState {
     Follower(Option<NodeId>),
     /// The node asks the voters whether they would vote for it (pre-vote), before it starts an election.
     PreCandidate(Candidate),
-    /// Stands for election.
+    /// The node has started an election and asks the voters for their votes.
     Candidate(Candidate),
     /// Accepts proposals and replicates the log to the other members.
     Leader(Box<Leader>),
@@ -68,8 +68,8 @@ pub(crate) struct Transfer {
     pub(crate) ticket: Option<u64>,
     /// The node that is to become the leader. If this successor cannot take over and `is_named` is false, the leader may choose a different successor.
     pub(crate) to: NodeId,
-    /// Whether the leader must keep the target of this leadership transfer. True if the operator named the target, or if the leader chose it as a
-    /// better leader than itself.
+    /// Whether the leader is forbidden to switch to a different successor. True if the operator named the successor, or if the leader started this
+    /// transfer because the successor would be a better leader.
     pub(crate) is_named: bool,
     /// The successor can take over now: the leader takes no proposals until the transfer ends.
     pub(crate) has_begun: bool,

@@ -22,7 +22,7 @@ pub(crate) struct Promised {
     pub(crate) clock_us: Option<u64>,
     /// Until this time the node gives no votes, because it has just started.
     pub(crate) held_until_us: u64,
-    /// The newest promise to a leader since the start.
+    /// This node's latest promise to a leader not to vote for another node. It is not kept across a restart.
     pub(crate) leader: Promise,
 }
 
@@ -85,7 +85,8 @@ pub(crate) struct Fitness {
     pub(crate) rest: Backoff,
     /// The pause after a transfer to a node of higher priority, successful or not. While it lasts, the node starts no other such transfer.
     pub(crate) handover: Backoff,
-    /// How many election timeouts this node has skipped, so that fitter nodes could campaign first.
+    /// How many election timeouts this node has ignored, so that other nodes could campaign first. A node does this if it has priority 0 or recently
+    /// failed as the leader.
     pub(crate) passed: u64,
 }
 

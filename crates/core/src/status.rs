@@ -14,7 +14,7 @@ pub enum Role {
     Follower,
     /// The node asks the voters whether they would vote for it (pre-vote). It starts a new term only if a quorum agrees.
     PreCandidate,
-    /// Stands for election.
+    /// The node has started an election and asks the voters for their votes.
     Candidate,
     /// Accepts proposals and replicates the log to the other members.
     Leader,
@@ -66,8 +66,8 @@ pub struct Status {
     pub damaged_len: u64,
     /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing until a peer has sent a snapshot.
     pub state_lost: bool,
-    /// The node's data folder is an older copy, so the node neither votes nor counts in quorums. True until the node has caught up and has
-    /// persisted that fact.
+    /// Whether the node's data folder is an older copy. Such a node neither votes nor counts in quorums. This flag stays true until the node has
+    /// caught up and has cleared the flag on disk.
     pub behind: bool,
     /// The leader's view of each peer, ordered by id. Empty unless this node leads.
     pub peers: Vec<PeerStatus>,
@@ -102,7 +102,7 @@ pub struct PeerStatus {
 /// How entries are sent to a peer.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum PeerState {
-    /// One message at a time, until it is known where the logs agree.
+    /// The leader is still searching for the last entry that its log shares with the peer's log. It sends one append request at a time.
     Probe,
     /// The leader streams entries to the peer, up to the limit for unacknowledged appends.
     Replicate,

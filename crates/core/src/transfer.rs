@@ -1,12 +1,11 @@
 //! Leadership transfer (thesis 3.10), before a leader is stopped or because another node is a better leader.
 //!
-//! The leader chooses a successor that can take over now: a voter that is healthy and may vote, and that enough other voters may vote for.
-//! With leases a node gives no votes for a while after its start. If no node can take over yet, the leader waits for up to two election
-//! timeouts and serves clients meanwhile.
+//! The leader chooses a healthy voter as its successor. The successor and a quorum must be able to vote now. (With leases, a node cannot vote for a
+//! while after it starts.) If no successor is ready, the leader waits for up to two election timeouts and continues to serve clients.
 //!
-//! Then the leader takes no more proposals, brings the successor up to date, and tells it to stand for election at once. The voters
-//! consider this candidate although they hear a leader, because the leader has asked for the election. If the successor has not taken over
-//! after one election timeout, the leader gives up the transfer and takes proposals again.
+//! Once a successor is ready, the leader stops taking proposals, brings the successor up to date, and tells it to start an election at once. Voters
+//! normally refuse candidates while they hear from a leader, but they make an exception for this election. If the successor has not taken over after
+//! one election timeout, the leader aborts the transfer and takes proposals again.
 
 use crate::membership::ClusterRefusal;
 use crate::message::{Ground, Message};

@@ -123,8 +123,8 @@ pub struct GroupId(pub u32);
 pub struct StartId {
     /// How many times the node has started on this data folder. Starts that no peer has seen are not counted.
     pub number: u64,
-    /// The upper 32 bits are random. The lower 32 bits are a keyed hash ([`seal`](crate::seal::seal)) of the random bits and `number`, with which the
-    /// node verifies that it created this start id.
+    /// A value that lets the node verify that it created this start id. The upper 32 bits are random. The lower 32 bits are a keyed hash
+    /// ([`seal`](crate::seal::seal)) of the random bits and `number`.
     pub value: u64,
 }
 

@@ -227,7 +227,7 @@ impl Encoder {
         self.records += 1;
     }
 
-    /// Completes the last batch.
+    /// Fills in the first record of the last batch, and appends the footer of that batch. After this call, the buffer is ready to be written to disk.
     pub(crate) fn finish(&mut self) {
         self.close_batch();
         assert!(self.out.len().is_multiple_of(SECTOR), "a batch ends with a sector");
@@ -248,7 +248,7 @@ impl Encoder {
         &self.entry_offsets
     }
 
-    /// Reserves space for the start record, which is filled in when the batch is complete.
+    /// Reserves space for the first record of a new batch. `close_batch` fills in that record later.
     fn open_batch(&mut self) {
         self.start = self.out.len();
         self.records = 1;
@@ -320,7 +320,7 @@ pub(crate) fn zero_sectors(bytes: &[u8]) -> u32 {
     u32::try_from(zero).expect("a batch is shorter than 4 GiB")
 }
 
-/// Length of the fields that start record and footer share, in bytes.
+/// The length in bytes of the fields that appear in both the first record and the footer of a batch.
 pub(crate) const BATCH_HEAD_LEN: usize = 32;
 /// How many runs (ranges of consecutive entries of one term) fit into the sector of a footer.
 pub(crate) const RUNS_MAX: usize = (SECTOR - HEAD_LEN - BATCH_HEAD_LEN - 16 - HARD_STATE_LEN) / 24;

@@ -86,7 +86,7 @@ impl<D: Disk + Clone> Incoming<D> {
         1 + self.header.pieces()
     }
 
-    /// Stores the next piece. Returns false and changes nothing if the piece is not the next one or is damaged.
+    /// Stores the next piece of the incoming snapshot. Returns false and changes nothing if `piece` is out of order or damaged.
     ///
     /// # Errors
     /// [`LogError::Full`]: request the piece again when there is space. [`LogError::Io`].

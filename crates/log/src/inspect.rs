@@ -64,11 +64,11 @@ pub struct Totals {
     pub hard_states: u64,
     /// The number of entries whose ids are known and whose bytes are lost.
     pub lost_entries: u64,
-    /// The number of findings that are [`FindingState::Repairable`].
+    /// The number of reported problems that are repairable: the node can still start ([`FindingState::Repairable`]).
     pub repairables: u64,
     /// The number of findings that are [`FindingState::Damaged`].
     pub damages: u64,
-    /// The number of findings that are [`FindingState::Newer`].
+    /// How often the inspection could not read a file because a newer version of the program wrote it ([`FindingState::Newer`]).
     pub newer: u64,
     /// The highest feature level of the snapshots; 0 if there are none.
     pub level: Level,
@@ -387,7 +387,7 @@ impl Inspection<'_> {
             return Some(batch.end);
         }
         self.say(segment.file, broken.at as u64, FindingState::Damaged, broken.what.clone());
-        // Readable batches may follow the damage.
+        // Skip the damaged batch: search for the next intact batch, or for the end marker of the segment.
         let behind = (at + SECTOR..segment.bytes.len()).step_by(SECTOR);
         behind.into_iter().find(|at| matches!(segment.scan(*at), Scanned::Batch(_) | Scanned::Seal(_)))
     }

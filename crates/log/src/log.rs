@@ -174,7 +174,7 @@ impl<D: Disk> Log<D> {
         self.written
     }
 
-    /// Writes `contents` in order. A snapshot install splits them: the writes before it and after it go into separate batches.
+    /// Performs the writes in `contents`, in order. If a write installs a snapshot, the earlier writes and the later writes go into separate batches.
     fn write_parts(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
         let mut rest = contents;
         while let Some(place) = rest.iter().position(|content| content.install.is_some()) {
@@ -469,5 +469,5 @@ fn reserve_bytes(segment_len: u64) -> u64 {
 /// The next segment is pre-zeroed only if the average batch is smaller than this many bytes. Pre-zeroing makes each
 /// sync about 150 µs shorter, and takes about 2 ms of processor time for each MiB.
 const SMALL_BATCH_BYTES: u64 = 48 << 10;
-/// Space for at least 64 votes at the end of a large segment, in bytes.
+/// The maximum space that a segment reserves for hard state, in bytes: enough for 64 votes. The reserve lets a node vote when its disk is full.
 const HARD_STATE_RESERVE_BYTES: u64 = 64 << 10;

@@ -1,5 +1,5 @@
-//! Chooses the snapshot from which a node starts, and decides what a damaged or missing one means for the log. The
-//! cases have the numbers of `docs/log-format.md`.
+//! Chooses the snapshot from which a node starts. Also decides whether the log can be opened if a snapshot is damaged or missing.
+//! `docs/log-format.md` lists the possible cases.
 
 use quorate_core::snapshot::SnapshotMeta;
 use quorate_core::types::{EntryId, Index};
@@ -122,8 +122,8 @@ fn whole<D: Disk + Clone>(
     Ok(meta)
 }
 
-/// Checks that the log holds or has compacted `last`, the last entry of a snapshot that this node took (case D18). This also
-/// works for a damaged snapshot, because `last` comes from the file name.
+/// Checks that the log is consistent with a snapshot that this node took. The snapshot's last entry, `last`, must be in the log or already compacted.
+/// The check also works for a damaged snapshot, because `last` comes from the file name. See case D18 in `docs/log-format.md`.
 fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
     if last.index < index.base().index || holds(index, last) {
         return Ok(());

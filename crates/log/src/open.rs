@@ -277,8 +277,8 @@ fn follows_nothing<D: Disk>(disk: &D, segment: u64) -> Result<bool, LogError> {
     Ok(header.is_some_and(|header| header.previous_end == FOLLOWS_NOTHING))
 }
 
-/// Removes temporary files that a crash left, and segments that no longer belong to the log. No start needs these
-/// files, so the removal need not be durable.
+/// Removes temporary files that a crash left, and segments that no longer belong to the log. The removal need not be durable, because the log never
+/// uses these files.
 fn remove_unfinished<D: Disk>(disk: &D, segments: &[u64]) -> Result<(), LogError> {
     let failed = |error| LogError::io("cannot tidy", SEGMENT_DIR, error);
     for name in disk.list(SEGMENT_DIR).map_err(failed)? {

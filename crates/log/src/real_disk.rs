@@ -48,7 +48,7 @@ impl RealDisk {
         Ok(RealDisk { dir: path.into(), writable: false })
     }
 
-    /// Opens the folder that contains the file `path` read-only. Returns the folder and the name of the file.
+    /// Opens the parent folder of the file `path` in read-only mode. Returns the folder and the name of the file.
     ///
     /// # Errors
     /// [`LogError::Io`] if there is no such folder, or if the name is not UTF-8.

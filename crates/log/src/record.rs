@@ -114,7 +114,7 @@ pub(crate) struct Record {
     pub(crate) next: usize,
 }
 
-/// What [`look`] found at an offset.
+/// The result of trying to decode a record at a given offset ([`look`]).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FoundRecord {
     /// A record with a correct checksum.

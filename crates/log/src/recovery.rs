@@ -51,7 +51,7 @@ pub(crate) struct Examined {
     unproven: (u64, Vec<u8>),
     /// The sectors of the torn tail.
     cut: Vec<Range<usize>>,
-    /// Where `repair` writes the seal (end marker) of the second-to-last segment again. Set only if the last segment is empty.
+    /// The position of the seal (end marker) of the second-to-last segment. `repair` rewrites this seal. Set only if the last segment is empty.
     seal: Option<Position>,
 }
 
@@ -447,7 +447,7 @@ impl RecentEntries {
         }
     }
 
-    /// Adds an entry, or an empty slot for a damaged one, and removes the oldest entries that no longer fit.
+    /// Appends an entry to the in-memory window; `None` stands for a damaged entry. Removes the oldest entries if the window exceeds its size limit.
     fn push(&mut self, entry: Option<Entry>) {
         self.bytes += slot_bytes(entry.as_ref());
         self.entries.push_back(entry);
@@ -479,7 +479,7 @@ fn slot_bytes(entry: Option<&Entry>) -> usize {
     entry.map_or(ENTRY_OVERHEAD_BYTES, |entry| entry_bytes(&entry.payload))
 }
 
-/// Reads a whole file of at most the size of a segment.
+/// Reads a whole file. Fails if the file is larger than the maximum segment size.
 pub(crate) fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Bytes, LogError> {
     let mut buffer = Vec::new();
     let len = read_into(disk, file, &mut buffer)?.len();
@@ -487,7 +487,7 @@ pub(crate) fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Bytes, LogErro
     Ok(Bytes::from(buffer))
 }
 
-/// Reads a whole file of at most the size of a segment into a buffer that may be reused.
+/// Reads a whole file into a reusable buffer. Fails if the file is larger than the maximum segment size.
 fn read_into<'b, D: Disk>(disk: &D, file: &str, buffer: &'b mut Vec<u8>) -> Result<&'b [u8], LogError> {
     let failed = |error| LogError::io("cannot read", file, error);
     let handle = disk.open(file).map_err(failed)?;

@@ -91,7 +91,7 @@ impl SegmentBytes<'_> {
 struct Walk<'a, 'b> {
     segment: &'a SegmentBytes<'b>,
     records_end: usize,
-    /// The entries that the footer names.
+    /// The ids of the entries in the batch, according to the batch's footer.
     ids: Vec<EntryId>,
     /// The position in `ids` of the next entry.
     next: usize,

@@ -1,5 +1,4 @@
-//! Reads a segment batch by batch. A batch is intact, or it is damaged in one of the ways that `docs/log-format.md`
-//! numbers.
+//! Reads a segment batch by batch, and checks whether each batch is intact. `docs/log-format.md` lists the kinds of damage.
 
 use quorate_core::entry::HardState;
 use quorate_core::types::{EntryId, GroupId};
@@ -64,7 +63,7 @@ pub(crate) enum Item {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BrokenBatch {
     pub(crate) case: Case,
-    /// The offset in the segment.
+    /// The offset in the segment at which the damage was found.
     pub(crate) at: usize,
     pub(crate) what: String,
 }
@@ -73,7 +72,7 @@ pub(crate) struct BrokenBatch {
 /// the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Case {
-    /// The first sector of the batch is all zeros. Known bug T1.
+    /// The first sector of the batch is all zeros. This is case T1 in `docs/log-format.md`.
     NoStart,
     /// The sector that should hold the footer of the batch is all zeros. This is case T2 in `docs/log-format.md`.
     NoFooter,
@@ -150,9 +149,10 @@ impl SegmentBytes<'_> {
         }
     }
 
-    /// Decodes the start record or the footer of a batch from the sector at `at`, if it is intact. A checksum covers the offset
-    /// of its record, and is verified as if the sector were at `as_if_at`. So a caller can recognise a sector that was written to
-    /// the wrong offset.
+    /// Decodes a batch's start record or footer from the sector at offset `at`. Returns `None` if the sector holds neither, or is damaged.
+    ///
+    /// The checksum of a record includes the record's offset. This function verifies the checksum with the offset `as_if_at`, so the caller can
+    /// detect a sector that was written to the wrong place.
     pub(crate) fn batch_head_at(&self, at: usize, as_if_at: usize) -> Option<(RecordKind, BatchHead)> {
         let sector = self.sector(at)?;
         let FoundRecord::Record(record) = record::look(sector, 0, self.seed, as_if_at as u64) else {

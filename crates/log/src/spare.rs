@@ -63,7 +63,7 @@ pub(crate) enum NextFile<F> {
 }
 
 impl<F> NextFile<F> {
-    /// Takes the file for a segment of `len` bytes, if it is ready and has this length.
+    /// Hands the pre-zeroed file for the next segment to the caller, if the file is ready and is `len` bytes long.
     pub(crate) fn take(&mut self, len: u64) -> Option<Spare<F>> {
         match std::mem::replace(self, NextFile::Missing) {
             NextFile::Ready(spare) if spare.len == len => return Some(spare),

@@ -116,7 +116,7 @@ pub(crate) struct Report {
     warnings: Findings,
 }
 
-/// A list of faults or of warnings. Above [`DIAGNOSTICS_MAX`] they are only counted.
+/// A list of faults or of warnings. It stores the first [`DIAGNOSTICS_MAX`] items and only counts the rest.
 #[derive(Debug, Default)]
 struct Findings {
     kept: Vec<Finding>,
@@ -220,7 +220,8 @@ impl<'a> Lines<'a> {
         Lines { source, line: 1, line_start: 0 }
     }
 
-    /// Converts a byte offset to a line and a column, both from 1. The scan only moves forward, so calls must come in the order of the lines.
+    /// Converts a byte offset to a line and a column, both from 1. The scan only moves forward, so `at` must not be on an earlier line than in the
+    /// previous call.
     fn place(&mut self, at: usize) -> (usize, usize) {
         let mut at = at.min(self.source.len());
         while !self.source.is_char_boundary(at) {

@@ -158,7 +158,7 @@ fn matrix(
     (out, left + labels.len() * CELL + box_width * 3 / 4, top + labels.len() * CELL + 2 * LINE)
 }
 
-/// States as boxes with arrows between them. Returns the content, its width and its height.
+/// Draws the states as boxes with arrows between them. Returns the SVG elements, and the width and height of the drawing.
 fn graph(
     definition: &Definition,
     edges: &[Edge],

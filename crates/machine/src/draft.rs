@@ -205,7 +205,7 @@ fn reactions<'a>(on: &Reactions, name: &impl Fn(usize) -> &'a str) -> Value {
     Value::Object(on.iter().map(|(event, what)| member(event, what.to_value(name))).collect())
 }
 
-/// Converts transitions to the normalised tree: a single transition becomes an object, several become an array.
+/// Converts transitions to a `Value`: a single transition becomes an object, several become an array.
 fn transitions<'a>(all: &[DraftTransition], name: &impl Fn(usize) -> &'a str) -> Value {
     match all {
         [only] => only.to_value(name),

@@ -66,7 +66,7 @@ pub struct FeedPage {
 pub(crate) struct Feed {
     /// The events, oldest first. Snapshots share the chunks, so adding an event copies at most the last chunk. Invariant: no chunk is empty.
     pub(crate) chunks: VecDeque<Arc<Vec<FeedEvent>>>,
-    /// The number of evicted events at the start of the first chunk.
+    /// The number of events at the start of `chunks[0]` that are already evicted from the feed.
     pub(crate) skipped: usize,
     /// The estimated memory usage of the events in the feed, in bytes.
     bytes: usize,

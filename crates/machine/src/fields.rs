@@ -75,7 +75,7 @@ pub struct Misfit {
     pub field: String,
     /// The reason why the value is invalid.
     pub fault: FieldFault,
-    /// For the error message: the declared type or limit, or, if the field is unknown, the most similar declared name.
+    /// A detail for the error message. For a known field: its declared type or limit. For an unknown field: the most similar declared name.
     pub wanted: Option<String>,
 }
 
@@ -185,7 +185,7 @@ pub(crate) fn check_size(fields: &[Field], values: &[Data]) -> Option<Misfit> {
     Some(largest.misfit(FieldFault::TooMuch))
 }
 
-/// The size of all values, in bytes.
+/// The total size of `values`, in bytes.
 pub(crate) fn bytes(values: &[Data]) -> usize {
     values.iter().map(Data::bytes).sum()
 }

@@ -79,7 +79,8 @@ impl Hooks {
         self.0.get(name)
     }
 
-    /// Applies a validated change. `index`: the log index of the command. `end`: the position of the newest event in the feed.
+    /// Applies `change` to the webhook `name`. The change must already be validated. `index` is the log index of the command. `end` is the position
+    /// of the newest event in the feed.
     pub(crate) fn apply(&mut self, index: u64, name: String, change: HookChange, end: Place) -> TableOutcome {
         let before = self.0.get(&name);
         match change {

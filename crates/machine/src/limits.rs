@@ -1,4 +1,4 @@
-//! The limits of the registry.
+//! Limits for the `Registry`, the replicated state machine that holds all definitions and instances.
 
 /// The limits of the registry. They must be the same on every node, because they affect the outcome of commands.
 #[derive(Clone, PartialEq, Eq, Debug)]

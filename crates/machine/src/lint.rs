@@ -7,7 +7,7 @@ use crate::draft::{Draft, DraftReaction, DraftState, DraftTransition};
 use crate::value::{Item, Trail, Value};
 use crate::wording::{assignment, join};
 
-/// Reports suspicious parts of a definition. `root` is the tree of the source, which has the positions.
+/// Reports suspicious parts of a definition. `root` is the parsed source text; it is used to locate each warning in that text.
 pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
     let reached = reachable(draft);
     for state in &draft.states {

@@ -146,7 +146,8 @@ impl Registry {
         None
     }
 
-    /// Checks that each state that `migrate.states` renames exists in the old version. Returns the first unknown state and the old version's number.
+    /// Checks the state renames in `migrate.states`: each old name must be a state of the old version. Returns the first unknown name and the old
+    /// version's number.
     pub fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
         let migration = definition.migration()?;
         let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;

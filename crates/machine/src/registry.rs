@@ -414,7 +414,7 @@ impl Registry {
         reject(context, Reason::UnknownMachine { machine: name.to_owned(), close }, None)
     }
 
-    /// The machine with the most similar name, among a limited number of machines.
+    /// Suggests an existing machine name that is similar to `name`. Compares at most `SUGGESTIONS_FROM_MAX` names.
     pub(crate) fn suggest_machine(&self, name: &str) -> Option<&str> {
         did_you_mean(name, self.machines.keys().take(SUGGESTIONS_FROM_MAX).map(AsRef::as_ref))
     }

@@ -24,7 +24,7 @@ pub enum Reply {
     Ignored(Ignored),
     /// The command was rejected.
     Rejected(Rejected),
-    /// Reply to the commands `Access` (changes the principals) and `Hook` (changes a webhook).
+    /// The reply to an `Access` command, which changes the principals, or to a `Hook` command, which changes a webhook.
     Table(TableChanged),
     /// Reply to `Take`: an instance was found and has made the transition.
     Taken(TakenReply),

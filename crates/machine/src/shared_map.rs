@@ -32,7 +32,7 @@ impl<V: Clone> SharedMap<V> {
         chunk.get(id)
     }
 
-    /// Returns the stored id and a mutable reference to its value.
+    /// Looks up the key `id`. Returns the map's own copy of the key, and a mutable reference to the value.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<(&Arc<str>, &mut V)> {
         let (_, chunk) = self.chunks.range_mut::<str, _>(up_to(id)).next_back()?;
         Arc::make_mut(chunk).range_mut::<str, _>(up_to(id)).next_back().filter(|(found, _)| ***found == *id)
@@ -69,7 +69,7 @@ impl<V: Clone> SharedMap<V> {
         Some(removed)
     }
 
-    /// All entries in byte order of their ids.
+    /// Iterates over all key-value pairs, in byte order of the keys.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &V)> {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }
@@ -98,7 +98,8 @@ fn up_to(id: &str) -> (Bound<&str>, Bound<&str>) {
     (Bound::Unbounded, Bound::Included(id))
 }
 
-/// The maximum number of entries in a chunk. To copy a full chunk takes some microseconds, and a million entries need a few thousand chunks.
+/// The maximum number of key-value pairs in one chunk of a `SharedMap`. With this size, copying a chunk takes microseconds, and a million pairs need
+/// only a few thousand chunks.
 const CHUNK_LEN_MAX: usize = 512;
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub enum BackupError {
     /// Another backup is being read from this node.
     #[error("another backup is being read from this node: try again when it has ended, or ask another node")]
     UnderWay,
-    /// The linearizable read that determines which writes the backup must include has failed.
+    /// The linearizable read failed. A backup begins with this read to learn which writes it must include.
     #[error("{0}")]
     Read(#[from] ReadError),
     /// The node could not write a snapshot.

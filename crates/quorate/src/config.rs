@@ -38,7 +38,7 @@ pub struct Config {
     pub turn_len_max: usize,
     /// The largest command in bytes.
     pub command_bytes_max: usize,
-    /// The most bytes of commands on this node that wait for an answer.
+    /// The limit on the total size of the commands that wait for an answer on this node, in bytes.
     pub pending_bytes_max: usize,
     /// The most bytes of uncommitted entries that a leader holds.
     pub uncommitted_bytes_max: usize,
@@ -133,10 +133,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Checks that the values fit together.
+    /// Checks that the settings are valid and consistent with each other.
     ///
     /// # Errors
-    /// A description of the first invalid value.
+    /// A description of the first invalid setting.
     pub fn validate(&self) -> Result<(), String> {
         let rules = [
             (self.priority <= PRIORITY_MAX, "priority must be between 0 and 100"),

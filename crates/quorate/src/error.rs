@@ -155,3 +155,22 @@ fn advice(source: &LogError) -> &'static str {
         ""
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{EntryId, LogError, io, not_restored};
+
+    #[test]
+    fn only_a_failed_read_of_a_snapshot_counts_as_damage() {
+        let damage =
+            LogError::Corrupt { file: "f".to_owned(), offset: 0, what: "a wrong checksum".to_owned() };
+        for (error, is_damage) in [
+            (io::Error::new(io::ErrorKind::InvalidData, damage), true),
+            (io::Error::from_raw_os_error(5), true),
+            (io::Error::new(io::ErrorKind::InvalidData, "missing field"), false),
+        ] {
+            let classified = not_restored(EntryId::new(1, 1), &error);
+            assert_eq!(matches!(classified, LogError::Corrupt { .. }), is_damage, "{error}");
+        }
+    }
+}

@@ -10,7 +10,7 @@ pub(crate) struct InboxBudget {
     /// The bytes of the commands in the inbox.
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// The bytes of the commands that have left the inbox and wait for their answers, as of the last turn.
+    /// The total size of the commands that the main loop has taken from its input queue but not yet answered. Updated after each turn.
     pending_bytes: AtomicUsize,
     pending_bytes_max: usize,
 }

@@ -84,7 +84,7 @@ pub(crate) struct ClusterMail {
 /// A read and the channel for its result. It hides the type of the state machine from the loop.
 pub(crate) struct ReadMail(Box<ReadOnce>);
 
-/// The function that reads the state, or receives the reason why the state cannot be read.
+/// The callback of a read. It is called with the state, or with an error if the state cannot be read.
 type ReadOnce = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Send;
 
 /// The position in the log of the state that a read sees, and the time of the read.
@@ -115,7 +115,7 @@ impl ReadMail {
                 // Catch a panic in the application's read closure and pass it to the caller, so that it does not stop the applier thread.
                 catch_unwind(AssertUnwindSafe(|| read(state, place)))
             });
-            // The caller may have stopped waiting.
+            // Ignore a send error: it only means that the caller has stopped waiting.
             let _ = reply.send(result);
         };
         (ReadMail(Box::new(job)), answer)

@@ -131,13 +131,15 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Skips the command of one entry on which `apply` panics; the entry would stop every node at every start. `name` is the name
-    /// `term:index:checksum` from the error of a node that panicked ([`NodeError::Panicked`]); it matches no other entry. The proposal fails with
-    /// [`ProposeError::Malformed`], even if the caller repeats it with its request id.
+    /// Skips the command of one entry on which `apply` panics. Unless it is skipped, such an entry stops every node at every start. `name` has the
+    /// form `term:index:checksum` and matches only this entry. Copy it from the error of a node that panicked ([`NodeError::Panicked`]). The skipped
+    /// proposal fails with [`ProposeError::Malformed`], even if the caller repeats it with its request id.
     ///
     /// Call `skip_entry` on all nodes, including nodes that join, until each node has a snapshot that covers the entry. A node without the call
-    /// panics at the entry as before. If the command panicked on some nodes only, the states would differ: the nodes compare their replies, and the
-    /// minority stops ([`NodeError::Diverged`]).
+    /// panics at the entry as before.
+    ///
+    /// If some nodes have already applied the command without a panic, skipping it on the others makes the states differ. The nodes detect this by
+    /// comparing their replies, and the minority stops ([`NodeError::Diverged`]).
     #[must_use]
     pub fn skip_entry(mut self, name: impl Into<String>) -> Self {
         self.skipped.push(name.into());
@@ -406,9 +408,8 @@ impl<S: StateMachine> Node<S> {
         read_answer(answer).await
     }
 
-    /// Reads the local state of this node without asking any other node. This works without a leader, and the data
-    /// may be old. The result tells which entries the state holds, and how long ago the node received something from
-    /// its leader. A node without a connection still answers, with a growing `contact`.
+    /// Reads the local state of this node without asking any other node. This works even without a leader or a network connection, but the data may
+    /// be old. The result includes the last applied entry, and the time since the node last heard from its leader.
     ///
     /// # Errors
     /// If too many reads are open or the node has stopped.
@@ -552,7 +553,7 @@ impl<S> Node<S> {
         self.stop_at_once().await
     }
 
-    /// Stops the node without handing over its leadership: for a cluster of which all nodes stop.
+    /// Stops the node without handing over its leadership. Use this when you shut down the whole cluster.
     pub async fn stop_at_once(&self) -> NodeError {
         self.inner.stop.cancel();
         self.stopped().await

@@ -72,7 +72,7 @@ pub(crate) struct Loop {
     pub(crate) published_at: Instant,
     pub(crate) fsyncs: Recent,
     pub(crate) commits: Recent,
-    /// Ticks that were skipped because of process pauses since the last contact with a leader or a quorum.
+    /// The number of ticks skipped since the last contact with a leader or a quorum. Ticks are skipped when the process pauses.
     pub(crate) stood_ticks: u64,
     /// Whether this node has noticed its removal from the cluster and has printed a warning.
     pub(crate) left: bool,
@@ -158,7 +158,7 @@ impl Loop {
                 }
             }
             Mail::ReadStale(read, contact) => {
-                // The caller may have stopped waiting.
+                // Ignore a send error: the caller may have stopped waiting.
                 let _ = contact.send(self.contact());
                 self.queue_read(read, 0)?;
             }
@@ -187,7 +187,7 @@ impl Loop {
             }
             PeerMessage::StatusReply { ticket, status } => {
                 if let Some(asker) = self.questions.take(ticket) {
-                    // The caller may have stopped waiting.
+                    // Ignore a send error: the caller may have stopped waiting.
                     let _ = asker
                         .try_send((from.get(), NodeStatus::decode(status).map_err(StatusError::Malformed)));
                 }
@@ -360,7 +360,7 @@ impl Loop {
         if let Err(ProposeError::Overloaded) = answered.outcome {
             Metrics::add(&self.metrics.overloaded, 1);
         }
-        // The caller may have stopped waiting.
+        // Ignore a send error: the caller may have stopped waiting.
         let _ = self.take_caller(ticket).send(answered);
     }
 

@@ -148,7 +148,7 @@ pub struct MemberStatus {
     pub status: Result<NodeStatus, crate::error::StatusError>,
 }
 
-/// The version of the encoding for peers.
+/// The version of the format in which a `NodeStatus` is sent to peers.
 const VERSION: u8 = 1;
 /// The longest text in a status, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;

@@ -272,7 +272,7 @@ impl SpareWorker {
                 Err(LogError::Full { .. }) => None,
                 prepared => Some(prepared.map_err(failed)?),
             };
-            // The log thread may have ended after an error.
+            // Ignore a send error: the log thread may already have stopped after a failure.
             let _ = self.spares.blocking_send(spare);
         }
         Ok(())
@@ -309,7 +309,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                     );
                     for (answer, (ticket, caller)) in applied.answers.into_iter().zip(callers) {
                         assert_eq!(answer.ticket, ticket, "answers come in the order of the entries");
-                        // The caller may have stopped waiting.
+                        // Ignore a send error: the caller may have stopped waiting.
                         let _ = caller.send(answer.finish(now_us));
                     }
                     report(&self.inbox, Mail::Done(applied.report));

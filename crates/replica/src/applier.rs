@@ -75,7 +75,8 @@ pub struct LocalAnswer {
 }
 
 impl LocalAnswer {
-    /// Returns the answer, and adds the last step to its trace, if it has one. `now_us` is the node's monotonic clock in microseconds.
+    /// Returns the answer for the caller. If the proposal is traced, adds the final step `Applied` to the trace. `now_us` is the node's monotonic
+    /// clock in microseconds.
     pub fn finish(self, now_us: u64) -> Answered {
         Answered { outcome: self.outcome, trace: self.trace.map(|trace| trace.finish(now_us)) }
     }

@@ -18,7 +18,7 @@ pub(crate) struct ApplyQueue {
     pub(crate) handed: Index,
     /// Entries up to this index were applied.
     pub(crate) applied: Index,
-    /// The batches that the applier has not finished. For each batch: its last index, and the time of the handover in microseconds.
+    /// The batches that the applier has not finished. For each batch: its last index, and the time at which it was sent to the applier, in microseconds.
     pub(crate) inflight: VecDeque<(Index, u64)>,
     /// Whether the next batch is being read back from the log.
     fetching: bool,

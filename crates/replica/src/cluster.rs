@@ -54,8 +54,8 @@ impl ClusterCall {
     }
 }
 
-/// The result of a cluster request: the new leader after a transfer, or the node that a membership change has added, if any. A node that is added as
-/// a voter gets its vote only once it has caught up.
+/// The result of a cluster request. On success, it holds the new leader after a leadership transfer, or the added node (if any) after a membership
+/// change. An added node becomes a voter only after it has caught up.
 pub type ClusterOutcome = Result<Option<NodeId>, ClusterError>;
 
 /// The reason why a request failed.

@@ -32,7 +32,7 @@ pub struct ReplicaConfig {
     /// The largest reply that is sent to a peer, in bytes. For a larger one, the caller at the peer is told that the command was applied and the
     /// reply cannot be delivered. Together with `forward_bytes_max` it must fit a frame.
     pub reply_bytes_max: usize,
-    /// The most unanswered proposals of peers at this leader. More are refused as `Overloaded`.
+    /// The maximum number of proposals from peers that may wait for an answer at this leader. Further proposals are refused as `Overloaded`.
     pub forwarded_len_max: usize,
     /// The maximum number of unanswered reads. Reads of local callers and read requests of peers are counted separately. Further reads are refused as
     /// `Overloaded`.
@@ -52,8 +52,8 @@ pub struct ReplicaConfig {
     pub snapshot_entries_min: u64,
     /// When this node fetches a snapshot: the maximum number of pieces that it has requested but not yet stored. This limits the memory of the transfer.
     pub snapshot_window_len: u64,
-    /// Missing pieces of a snapshot are requested again after this many ticks, and another source is tried after four times as many. This is also
-    /// the pause after a snapshot that could not be written.
+    /// The number of ticks before a failed snapshot operation is retried: a request for missing pieces, or the writing of a snapshot. After four
+    /// timeouts in a row, the node abandons a download, so that it can try another source.
     pub snapshot_retry_ticks: u64,
     /// The most bytes of snapshots that this node sends in a tick, to all peers together. At least one piece is sent.
     pub snapshot_send_bytes_per_tick: u64,

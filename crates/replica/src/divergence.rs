@@ -26,7 +26,8 @@ pub const STATE_MARK_EVERY: u64 = 64;
 /// A node ignores a peer's state hash if its log index is too far from the index of the node's own newest hash. This is the maximum distance, in
 /// units of `STATE_MARK_EVERY` entries.
 const AHEAD_LEN_MAX: u64 = 512;
-/// The maximum number of log indices for which state hashes are kept: `AHEAD_LEN_MAX` before this node's newest hash, and as many after it.
+/// The maximum number of log indices for which state hashes are kept. It allows for `AHEAD_LEN_MAX` hashes older than this node's newest hash, and
+/// the same number of newer hashes.
 const STATE_MARKS_LEN_MAX: usize = 1_024;
 
 /// The state of this node differs from that of other nodes.
@@ -49,8 +50,8 @@ pub(crate) struct Divergence {
     own_last: Index,
     /// This node's state hashes that were not sent to the peers yet.
     pub(crate) untold: Vec<StateMark>,
-    /// The highest index at which differing state hashes were reported. Up to this index, a difference is reported again only if a quorum agrees on a
-    /// hash other than this node's.
+    /// The highest log index at which a state hash mismatch was reported. Further mismatches up to this index are not reported, unless a quorum
+    /// agrees on one hash and this node's hash differs.
     told_through: Index,
 }
 

@@ -132,7 +132,7 @@ pub enum Effect {
 /// Committed entries, and the callers that wait for them.
 #[derive(Debug)]
 pub struct ApplyBatch {
-    /// Consecutive entries.
+    /// The committed entries to apply, in log order and without gaps.
     pub entries: Vec<Entry>,
     /// The callers that wait for entries of this batch, sorted by log index. Each entry has at most one caller.
     pub waiting: Vec<Waiting>,

@@ -38,7 +38,7 @@ pub enum Piece {
     },
     /// This snapshot or piece does not exist (any more).
     Gone,
-    /// The piece is damaged on the disk.
+    /// The requested piece of the snapshot is damaged on the disk.
     Damaged,
 }
 

@@ -262,8 +262,8 @@ impl Replica {
             Refusal::TooLarge => {
                 ProposeError::TooLarge { bytes: proposal.bytes, bytes_max: self.config.command_bytes_max }
             }
-            // A proposal is retried if it is not from a local caller, or if an earlier attempt may still be applied. All other proposals fail at
-            // once, so that they do not fill the queue.
+            // The leader is overloaded or its disk is full. Retry the proposal if it is not from a local caller, or if an earlier attempt may still
+            // be applied. Fail all other proposals at once, because retrying them would fill the queue.
             Refusal::Overloaded | Refusal::DiskFull if proposal.sent || !matches!(asker, Asker::Local(_)) => {
                 return self.retry(number, refusal == Refusal::Overloaded);
             }
@@ -346,8 +346,10 @@ impl Replica {
         self.proposals.callers.send_at(number, self.tick + (pause << doublings));
     }
 
-    /// Returns the caller of proposal `number`, for the applier to answer. `committed` is the entry that was committed at the proposal's index. If
-    /// that is not the proposal's entry, the proposal is retried and the result is `None`.
+    /// Returns the caller that waits for proposal `number`, so that the applier can answer that caller.
+    ///
+    /// `committed` is the entry that was committed at the proposal's index. If it is not the proposal's entry, this method retries the proposal and
+    /// returns `None`.
     pub(crate) fn waiting(&mut self, number: u64, committed: EntryId) -> Option<Waiting> {
         let caller = self.proposals.callers.get_mut(number)?;
         let Stage::Appended(entry) = caller.request.stage else {

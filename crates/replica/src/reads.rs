@@ -70,7 +70,7 @@ impl Reads {
         !self.waiting.is_empty() && tick >= self.not_before
     }
 
-    /// Starts a read request to the leader `of`, for all reads that wait.
+    /// Starts one read request for all waiting reads. The parameter `of` is the id of the leader to ask.
     pub(crate) fn ask(&mut self, number: u64, of: NodeId, resend_at: u64) {
         let last = self.requests.last_key_value();
         assert!(
@@ -82,10 +82,12 @@ impl Reads {
         self.requests.insert(number, ReadRequest { of, resend_at, reads });
     }
 
-    /// Ends read request `number`. `confirmed` holds the read index and the leader's time, or is `None` if the request failed. The local reads of a
-    /// confirmed request then wait for the applier; those of a failed request wait for a new request.
+    /// Ends request `number`, which asked the leader for a read index on behalf of a group of reads.
     ///
-    /// Returns the peers that need an answer, and the number of reads that shared the request (0 if it had already ended).
+    /// - On success, `confirmed` holds the read index and the leader's time. The group's local reads now wait for the applier.
+    /// - On failure, `confirmed` is `None`. The group's local reads wait for a new request.
+    ///
+    /// Returns the peers that need an answer, and the size of the group (0 if the request had already ended).
     pub(crate) fn end(
         &mut self,
         number: u64,

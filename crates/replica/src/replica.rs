@@ -84,7 +84,8 @@ pub struct Replica {
     pub(crate) timer: Timer,
     /// The peers that have accepted a connection from this process, each with the start number that this node sent in that handshake.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// The highest `known` start number from `Input::OlderStart` that has made this node mark its data folder as outdated.
+    /// A peer refuses this node if it has seen a newer start of the node. The node then marks its data folder as outdated. This field holds the
+    /// highest start number that has caused such a mark.
     marked_for: u64,
     /// Unanswered requests of operators.
     pub(crate) operators: Callers<ClusterCall>,
@@ -328,15 +329,15 @@ impl Replica {
         self.effects.push(Effect::Send { to, message });
     }
 
-    /// Handles a peer that refuses the connection because it has seen a newer start of this node, with the start number `known`. Either this node
-    /// runs on an older copy of its data folder, or a second process has started on a copy.
+    /// Handles a peer's refusal of the connection. The peer has seen a newer start of this node, with the start number `known`. Either this node runs
+    /// on an older copy of its data folder, or a second process has started on a copy.
     ///
     /// 1. On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged.
-    /// 2. The next refusal after the mark is durable decides. If the peer accepted this process earlier, a second process has replaced it, and this
-    ///    process stops. If not, this process takes a start number above `known`.
+    /// 2. Once the mark is on disk, the node acts on the next refusal. If the peer accepted this process earlier, a second process has replaced this
+    ///    process, so this process stops. Otherwise this process takes a start number above `known`.
     ///
-    /// Catching up with the leader clears the mark. A refusal with the same `known` then still leads to step 2, so that the node does not repeat step
-    /// 1 for ever.
+    /// The mark is cleared when the node catches up with the leader. A later refusal with the same `known` still leads to step 2. Otherwise the node
+    /// could repeat step 1 forever.
     fn on_older_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;

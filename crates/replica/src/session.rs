@@ -32,7 +32,7 @@ pub struct SessionLimits {
     pub sessions_bytes_max: usize,
     /// The most request keys that are kept. Above this limit, the oldest key is evicted.
     pub keys_len_max: usize,
-    /// The most bytes of keys and their replies, overhead included. Above this limit, the oldest keys are evicted.
+    /// The maximum total size of the stored request keys and their replies, in bytes, including overhead. Above this limit, the oldest keys are evicted.
     pub keys_bytes_max: usize,
 }
 
@@ -50,7 +50,7 @@ impl Default for SessionLimits {
     }
 }
 
-/// The kept answer to a request: the reply of the state machine, or that the command did not decode.
+/// The stored answer to a request. It is either the reply of the state machine, or a marker for a malformed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Kept {
     /// The encoded reply.

@@ -33,8 +33,7 @@ pub(crate) struct Fetch {
     come: u64,
     /// Snapshot pieces that wait for an earlier piece to arrive, by piece number. Invariant: each piece was requested.
     parked: BTreeMap<u64, Bytes>,
-    /// The number of the first snapshot piece that was not requested yet. Invariant: this number is not below the first missing piece, and at most
-    /// `snapshot_window_len` above the first piece that is not stored.
+    /// The number of the next snapshot piece to request. Invariant: `come <= asked <= stored + snapshot_window_len`.
     asked: u64,
     /// The tick at which the retry timer was last restarted: when the transfer began, a piece was stored, or missing pieces were requested again.
     heard_tick: u64,

@@ -27,7 +27,8 @@ pub(crate) struct SnapshotPolicy {
     /// The total size of the entries that the applier had received when the newest snapshot was taken. The log's growth is measured from this value.
     taken_bytes: u64,
     entries: u64,
-    /// The recent snapshots, oldest first: the last entry of each, and `handed_bytes` at its creation. Invariant: at most `MARKS_LEN_MAX` snapshots.
+    /// The recent snapshots, oldest first. For each snapshot: its last entry, and the total bytes of entries that the applier had received when the
+    /// snapshot was taken. Invariant: at most `MARKS_LEN_MAX` snapshots.
     marks: VecDeque<(EntryId, u64)>,
 }
 
@@ -114,5 +115,5 @@ impl SnapshotPolicy {
     }
 }
 
-/// How many recent snapshots the policy tracks. If a peer fetches a snapshot older than all of them, compaction keeps no entries for that peer.
+/// The number of recent snapshots that `SnapshotPolicy` tracks. If a peer fetches an older snapshot, log compaction keeps no entries for that peer.
 const MARKS_LEN_MAX: usize = 64;

@@ -28,7 +28,7 @@ impl Replica {
             return;
         }
         let keep = self.supplier.pinned();
-        // If the disk is full, this node needs the space more than its peers need the entries. They can fetch the snapshot.
+        // If the disk is full, compact even the entries that a slow peer still needs. That peer can fetch the snapshot instead.
         let full = self.raft.is_paused();
         let slowest = if full { Some(Index(u64::MAX)) } else { self.raft.slowest_peer() };
         let pinned = keep.iter().map(|last| last.index).min();

@@ -10,7 +10,7 @@ use crate::request::RequestId;
 /// The replicated state machine. `apply` must depend only on its arguments and on the state: no clock, no randomness, no hash map order, no I/O
 /// that influences the result. If `apply` meets an error that other nodes may not have, it must panic: then the node stops.
 pub trait StateMachine: Send + 'static {
-    /// The type of commands.
+    /// The type of the commands that clients propose and that `apply` receives.
     type Command: Codec;
     /// The type of answers to commands.
     type Reply: Codec;

@@ -60,9 +60,9 @@ pub struct ReplicaMetrics {
     pub forwards_sent: u64,
     /// Proposals that peers forwarded to this node.
     pub forwards_received: u64,
-    /// Reads served.
+    /// The number of reads that this node has served for local callers.
     pub reads_served: u64,
-    /// Reads, and read requests of peers, that this node confirmed as the leader by its lease.
+    /// The number of reads (local or forwarded by peers) for which this node used its leader lease instead of a round of heartbeats.
     pub reads_by_lease: u64,
     /// Reads (local or forwarded by peers) for which this node confirmed its leadership with a round of heartbeats.
     pub reads_by_round: u64,

@@ -36,7 +36,7 @@ impl Timer {
         }
     }
 
-    /// Handles the refusal of proposal `number`. If that proposal was to fire the state machine's timer, the next attempt waits until `retry_tick`.
+    /// Handles the refusal of proposal `number`. If its purpose was to fire the state machine's timer, delays the next attempt until `retry_tick`.
     pub(crate) fn on_refused(&mut self, number: u64, retry_tick: u64) {
         if self.wake == Some((number, None)) {
             self.wake = None;

@@ -51,7 +51,7 @@ impl Reader {
         self.0.try_get_u8().map_err(|_| DecodeError::new("the bytes end too early"))
     }
 
-    /// All remaining bytes.
+    /// Reads all remaining bytes of the message.
     pub(crate) fn rest(&mut self) -> Bytes {
         std::mem::take(&mut self.0)
     }

@@ -65,7 +65,7 @@ pub(crate) async fn accept(
             }
             Err(_) => {
                 app.telemetry.connections_refused.inc();
-                // The refusal is sent in plain text, so skip it if clients use TLS.
+                // Tell the client that the server has too many connections. This HTTP 503 response is unencrypted, so skip it if clients use TLS.
                 if tls.is_none()
                     && let Ok(place) = Arc::clone(&refusals).try_acquire_owned()
                 {
@@ -227,7 +227,8 @@ const NEEDS_TLS: &str = concat!(
 );
 /// The largest head of a request, in bytes.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
-/// The maximum number of refused connections that get an answer at the same time. Further ones are closed without an answer.
+/// When the server refuses a connection, it sends an error response. This is the maximum number of such responses in progress. Above this limit, the
+/// server closes the connection without a response.
 const REFUSALS_LEN_MAX: usize = 64;
 /// The timeout for sending the answer to a refused connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);

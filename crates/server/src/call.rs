@@ -292,7 +292,7 @@ impl Call {
             true => Ok(()),
             false => Err(Failure::malformed(
                 "a change by force needs a reason",
-                "give a reason: it is stored with the change",
+                "give a reason, so that others can see later why the change was forced",
             )),
         }
     }

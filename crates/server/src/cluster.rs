@@ -107,7 +107,7 @@ pub(crate) async fn open_session(app: App, call: Call) -> Result<Response, Failu
     Ok(json(200, &SessionOpened { id: format_session(session) }))
 }
 
-/// The default time for which `GET /v1/cluster` waits for the members.
+/// The default time for which `GET /v1/cluster` waits for the members to report their status.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 /// The maximum time for which `GET /v1/cluster` waits for the members.
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);

@@ -201,7 +201,7 @@ impl From<DumpedSetting> for SettingValue {
 /// Invalid settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigError {
-    /// The message of each fault, with the source of the setting.
+    /// One error message for each problem found in the settings.
     pub faults: Vec<String>,
 }
 
@@ -440,8 +440,8 @@ impl ServerConfig {
         }
     }
 
-    /// If this node has joined an existing cluster, returns its id and stores the id in `node.id`.
-    /// The id comes from `join_as` or from the data folder, so a restart works without `cluster.join`.
+    /// If this node has joined an existing cluster, returns the node's id and also stores it in `node.id`. The id comes from `join_as` or from the
+    /// data folder, so a restart works without `cluster.join`.
     ///
     /// # Errors
     /// If the data folder cannot be read.

@@ -197,8 +197,8 @@ mod tests {
     use crate::config::ServerConfig;
     use crate::routes::tests::Guarded;
 
-    /// Regression test: the server starts the change feed with a command that must have no effect. The bug was that this command removed any webhook
-    /// named `none`.
+    /// Regression test. The server starts the change feed with a dummy command, which uses the webhook name `none`. This command used to remove a
+    /// real webhook with that name.
     #[tokio::test]
     async fn the_command_that_starts_the_feed_changes_no_hook() {
         let guarded = Guarded::start(&[], 4).await;

@@ -63,7 +63,7 @@ pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
-    // Call `App::place` even if `from` is `None`: besides validating `from`, it starts the change feed if necessary. `feed_word` below needs a started feed.
+    // Call `app.place` even if the client gave no start position (`from`). The call also starts the change feed, which must happen before `feed_word` below.
     let place = app.place(from).await?;
     let place = from.map(|_| place);
     let cluster = app.feed_word().await;

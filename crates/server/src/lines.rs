@@ -65,9 +65,9 @@ struct Lanes {
 /// A queue of unanswered proposals that belong to the same client request and the same instance. Only the proposal at the front can be in progress.
 /// The others wait for its answer.
 struct Lane {
-    /// The proposal that was sent for the first batch line in this queue. It is `None` in two cases:
-    /// - [`Answers`] has taken the proposal and is awaiting it.
-    /// - The line was not proposed, because an earlier line got no outcome.
+    /// The proposal at the front of the queue, already sent to the node. It is `None` in two cases:
+    /// - [`Answers`] has taken the proposal and is awaiting its answer.
+    /// - The proposal was not sent, because an earlier proposal for the same instance got no outcome.
     first: Option<Sent>,
     later: VecDeque<CheckedLine>,
 }

@@ -81,7 +81,7 @@ impl io::Write for LogLine {
     }
 }
 
-/// Escapes all hidden characters in a line of the log, except the colours of the log itself.
+/// Escapes control characters and invisible characters in a log line. If `colours` is true, ANSI colour codes are left unchanged.
 fn log_line(text: &str, colours: bool) -> String {
     let (line, end) = text.strip_suffix('\n').map_or((text, ""), |line| (line, "\n"));
     if !colours {

@@ -25,7 +25,7 @@ use crate::traces::{RequestSpan, TraceContext, random_id};
 /// The task that sends the spans of one node to the collector.
 pub(crate) struct Export {
     node: u64,
-    /// The address of the collector: `http://HOST:PORT`.
+    /// The address of the OpenTelemetry collector: `http://HOST:PORT`.
     endpoint: String,
     requests: Receiver<RequestSpan>,
     proposals: Receiver<ProposalTrace>,
@@ -210,7 +210,7 @@ fn nanos(time: SystemTime) -> String {
 /// The kinds of spans in OTLP.
 const KIND_INTERNAL: u8 = 1;
 const KIND_SERVER: u8 = 2;
-/// A batch is sent when it has this many spans, or after `BATCH_TIME`.
+/// A batch of spans is sent to the OpenTelemetry collector when it has this many spans, or after `BATCH_TIME`.
 const BATCH_LEN_MAX: usize = 512;
 const BATCH_TIME: Duration = Duration::from_millis(500);
 /// The timeout for sending one batch of spans to the collector.

@@ -75,7 +75,7 @@ pub(crate) async fn revoke_key(app: App, call: Call) -> Result<Response, Failure
     change_key(&app, &call, None).await
 }
 
-/// Sets or removes the public key of a principal. The principal keeps its roles, so the check that protects the last operator is not needed.
+/// Sets or removes the public key of a principal. The principal keeps its roles, so there is no need to check that the cluster still has an operator.
 async fn change_key(app: &App, call: &Call, key: Option<PublicKey>) -> Result<Response, Failure> {
     let name = call.path("name");
     submit(app, call, name.clone(), AccessChange::Key { name, key }, true).await

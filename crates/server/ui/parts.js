@@ -60,7 +60,7 @@ export function since(ms) {
 
 export const machineLink = (name) => make("a", { href: `#/machine/${quoted(name)}` }, name);
 export const instanceLink = (machine, id) => make("a", { href: `#/instance/${quoted(machine)}/${quoted(id)}` }, breakable(`${machine}/${id}`));
-/** A long text without blanks may break after each 16 characters. */
+/** Lets the browser wrap a long text without spaces: a line break is allowed after every 16 characters. */
 export const breakable = (text) => text.match(/.{1,16}/gsu).flatMap((part) => [make("wbr"), part]).slice(1);
 export const section = (title, ...children) => make("section", {}, make("h2", {}, title), children);
 
@@ -92,7 +92,7 @@ export function chart(values, label) {
   return [make("p", { class: "soft" }, label), picture];
 }
 
-/** An input for each declared field of a context or a payload. */
+/** Builds an HTML form control for each declared field of an instance's context or an event's payload. */
 export function inputs(fields) {
   return Object.entries(fields ?? {}).map(([name, field]) => {
     const required = !field.optional && field.default === undefined;

@@ -37,7 +37,8 @@ pub struct Row {
     pub unavailable: u32,
 }
 
-/// Runs the given damage patterns. Returns one row for each number of damaged copies, from 0 to 12.
+/// Runs the given damage patterns. Three nodes each store four log entries, so a pattern damages 0 to 12 stored entries. Returns one row for each of
+/// these counts.
 ///
 /// # Errors
 /// When the cluster does not recover from recoverable damage, elects a leader despite unrecoverable damage, or breaks another rule.

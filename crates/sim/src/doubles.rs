@@ -19,7 +19,7 @@ pub(crate) struct Connections {
     pub(crate) newer_from: u64,
     /// The peers that are connected to the newer of two processes with the same node id. All other peers are connected to the older process.
     pub(crate) moved: BTreeSet<NodeId>,
-    /// The peers that the node's newer process cannot reach until `reached_us`.
+    /// Two processes run with the same node id. The newer process cannot reach these peers until the time `reached_us`.
     pub(crate) unreached: BTreeSet<NodeId>,
     /// The virtual time, in microseconds, at which the peers in `unreached` become reachable.
     pub(crate) reached_us: u64,

@@ -83,7 +83,7 @@ pub enum Event {
     HandOver,
     /// The next step of the current ambush, a fault that isolates a leader with a lease.
     Ambush,
-    /// The disk of a node has space again, and all faults that were due on it are cancelled.
+    /// A node's disk works normally again: it has free space, and all its scheduled and random faults are cancelled.
     MendDisk(NodeId),
     /// All network links are restored.
     Heal,
@@ -142,7 +142,7 @@ pub struct Fetch {
     pub from: Index,
     /// The highest index to read.
     pub through: Index,
-    /// The largest size of all entries together, in bytes.
+    /// The maximum total size of the entries to read, in bytes.
     pub bytes_max: usize,
 }
 

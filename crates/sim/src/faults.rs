@@ -48,7 +48,8 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// The faults of this seed: all, or those whose numbers are in `only`.
+    /// Creates a generator of random faults from `seed`. The faults are numbered in order, from 1. If `only` is set, only the faults with those
+    /// numbers are injected.
     pub fn new(seed: u64, only: Option<BTreeSet<u64>>) -> Faults {
         let times = Rng::stream(seed, "faults");
         Faults { seed, rng: times.clone(), times, number: 0, only, ambush: None, scouts: Scouts::default() }
@@ -325,8 +326,10 @@ impl Faults {
         true
     }
 
-    /// Stops a node for five to twelve of the longest election timeouts. In a calm run (a run without other faults) only one follower
-    /// is down at a time, and an operator often transfers the leadership soon after its return, as in a rolling restart.
+    /// Stops a node for five to twelve times the longest election timeout.
+    ///
+    /// If `profile.calm` is set, the run imitates a rolling restart. Only one follower is down at a time. Soon after that follower restarts, an
+    /// operator often transfers the leadership.
     fn send_away(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, node: NodeId) -> bool {
         let calm = scene.profile.calm;
         let all_run = members.values().all(Member::is_running) && members.values().any(Member::leads);
@@ -613,5 +616,5 @@ const LARGE_BYTES: usize = 100;
 
 /// The maximum number of nodes in a run, including removed nodes.
 const NODES_MAX: usize = 9;
-/// In a calm run (a run without other faults), a node is stopped only if no node lags by more than this number of committed entries.
+/// In a run with `profile.calm`, the simulator stops a follower only if every node is at most this many entries behind the commit index.
 const CALM_LAG_MAX: u64 = 100;

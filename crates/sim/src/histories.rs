@@ -7,7 +7,8 @@ use quorate_sim::check::linearizable::random::{self, Shape};
 use quorate_sim::check::linearizable::search::{Verdict, judge};
 use quorate_sim::rng::Rng;
 
-/// Checks a valid history and a history with a forged answer for each of ten seeds, starting at `from`. `watch` returns elapsed milliseconds.
+/// Runs the linearizability checker for ten seeds, starting at `from`. For each seed, it checks a valid history, then forges an answer and checks the
+/// history again. `watch` returns elapsed milliseconds.
 pub(crate) fn judge_large(shape: Shape, from: u64, watch: impl Fn() -> u64) -> ExitCode {
     println!("{shape:?}");
     let (mut slowest, mut wrong, mut undecided) = (0, 0, 0);

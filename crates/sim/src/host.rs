@@ -126,6 +126,6 @@ impl<T: Codec> Codec for Carried<T> {
     }
 }
 
-/// An encoded `Carried` begins with this value if it includes a command or reply of the user's state machine. Otherwise it begins with a client id or
-/// a term, which never has this value.
+/// Marks an encoded command or reply that includes a part for the user's state machine. The mark comes first in the encoding. An encoding without
+/// that part starts with a client id or a term, which never has this value.
 const MARK: u64 = u64::MAX;

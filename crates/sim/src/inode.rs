@@ -13,8 +13,9 @@ pub(crate) struct Inode {
     pending: Vec<(Change, Replaced)>,
     /// The file's durable content. Usually `None` to save memory; the content is then computed by undoing the pending changes on `current`.
     durable: Option<Contents>,
-    /// Whether a faulty sync dropped changes that `current` still shows. Later syncs do not make them durable. Invariant: true only if
-    /// `durable` is set.
+    /// Whether a faulty sync has dropped changes to the file. Reads still return these changes, but later syncs do not make them durable.
+    ///
+    /// Invariant: if this is true, the field `durable` is `Some`.
     forgot: bool,
 }
 
@@ -91,7 +92,7 @@ impl Inode {
         }
     }
 
-    /// Makes a change that is not durable yet.
+    /// Applies a change to the file's content. The change is not durable yet.
     pub(crate) fn apply(&mut self, change: Change) {
         let replaced = self.current.change(&change);
         self.pending.push((change, replaced));
@@ -245,7 +246,7 @@ impl Contents {
         self.bytes[at] ^= bit;
     }
 
-    /// Extends the bytes in memory with zeros up to the offset `end`.
+    /// Makes `bytes` and the file at least `end` bytes long, by padding with zeros.
     fn reach(&mut self, end: usize) {
         if self.bytes.len() < end {
             self.bytes.resize(end, 0);

@@ -287,7 +287,8 @@ impl Append {
 }
 
 impl Appended {
-    /// The reply as text for the trace: the entry, the position in the list, and the reply of the declared machine.
+    /// Formats this reply for the trace. The text shows the log entry, the position of the appended value in its list, and the result from the
+    /// declared machine, if any.
     pub fn in_words(&self) -> String {
         let place = format!("entry {}, place {}", self.entry, self.position);
         if let Some(Reply::Created(created)) = &self.reply {
@@ -349,7 +350,7 @@ fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError
     Ok((words, bytes.slice(8 * N..)))
 }
 
-/// On average, one in this many appended values sets a timer.
+/// The simulator's state machine sets a timer for some client commands: on average, for one command in this many.
 const TIMER_EVERY: u64 = 8;
 /// How many list values are written to or read from a snapshot at a time.
 const VALUES_AT_ONCE: usize = 64;

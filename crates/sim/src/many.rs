@@ -17,7 +17,7 @@ use crate::{Options, stopwatch, today};
 
 /// The subcommand `many`: repeats the saved runs that once failed (the corpus), and then runs new seeds, in parallel.
 pub(crate) fn many(options: &Options) -> ExitCode {
-    // `attempt` catches a panic, and the failing run is reported below.
+    // Do not print panics when they occur. `attempt` catches them, and this function then reports the failing run.
     std::panic::set_hook(Box::new(|_| {}));
     let watch = stopwatch();
     let pages = match options.corpus.as_deref().map_or(Ok(Vec::new()), corpus::read) {
@@ -183,7 +183,7 @@ fn commit() -> String {
     }
 }
 
-/// The field of the user time in `/proc/self/stat`, counted from the end of the program's name. The system time is the next field.
+/// In `/proc/self/stat`, the number of fields between the program name and the user CPU time (`utime`). The system CPU time follows `utime`.
 const USER_TIME_FIELD: usize = 11;
 /// The unit of the processor times in `/proc/self/stat`, in milliseconds (`USER_HZ` of Linux).
 const TICK_MILLIS: u64 = 10;

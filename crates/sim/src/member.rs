@@ -55,14 +55,14 @@ pub struct Member {
     paused_until_us: u64,
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
-    /// Whether the current disk may have faked a sync or returned wrong bytes. The field `store` is not enough for this: after a wipe it stays
-    /// `Wiped`, and does not change to `Lied`.
+    /// Whether the node's current disk may have faked a sync or returned wrong bytes. Unlike `Store::Lied`, this flag is also set for a disk that was
+    /// wiped earlier.
     disk_lied: bool,
     /// Whether the node is shut down permanently.
     retired: bool,
     /// The node's highest start number that is both accepted by a peer and stored on the node's disk.
     start_shown: u64,
-    /// The peers that have accepted the node's handshake since the node began to run on an older copy of its disk. `None` if it never did.
+    /// The peers that have accepted the node's handshake since the node's disk was replaced by an older copy. `None` if the disk was never replaced.
     accepted_by: Option<BTreeSet<NodeId>>,
     /// An earlier copy of the node's disk, which a fault may restore later.
     copy: Option<DiskCopy>,
@@ -591,7 +591,7 @@ impl Member {
         if self.store == Store::Repairing
             && !is_behind
             && !running.is_damaged()
-            // The repaired data must be durable too. For example, a snapshot that replaces lost data may not be synced yet.
+            // A repair is complete only when the recovered data, such as a snapshot from a peer, is synced to disk.
             && !scene.checks.is_damaged(self.node)
             && !scene.checks.is_older_copy(self.node)
             && self.older.is_none()

@@ -57,7 +57,7 @@ pub struct NetworkCounters {
     pub straggled: u64,
     /// Messages dropped because their link was cut.
     pub cut: u64,
-    /// Messages on a slow link.
+    /// The number of messages that were delayed because their link was slow.
     pub slowed: u64,
     /// Messages lost in flight because their connection was reset.
     pub reset: u64,
@@ -72,11 +72,11 @@ pub struct NetworkCounters {
 pub enum MessageKind {
     /// Requests for votes and pre-votes, and their answers.
     Vote,
-    /// Entries for a follower.
+    /// Messages that carry log entries: append requests to a follower, and donations to a candidate.
     Append,
     /// A follower's acknowledgement or rejection of entries.
     AppendAnswer,
-    /// Heartbeats and their answers.
+    /// The leader's heartbeats, the responses to them, and `TimeoutNow` messages.
     Heartbeat,
     /// Snapshot offers, requests and pieces, and the messages that repair damaged entries.
     Snapshot,
@@ -167,7 +167,7 @@ pub struct Network {
     arrived_last: BTreeMap<(NodeId, NodeId), u64>,
     /// The extra delay of each slow link, in microseconds.
     slow: BTreeMap<(NodeId, NodeId), u64>,
-    /// When the connection of a link was last reset: messages under way then never arrive.
+    /// The time of the last connection reset on each link. Messages that were in flight at that time are lost.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
     /// Detects messages from before a sender's restart. For each link: the start number of the sending process, and the send time
     /// of the first message that arrived from that process.
@@ -326,7 +326,7 @@ impl Network {
         self.len_max = Some(len_max);
     }
 
-    /// No message of this node with a body above `len_max` bytes passes any more.
+    /// Makes the network drop each message from the node `from` if its body is larger than `len_max` bytes.
     pub fn limit_len_of(&mut self, from: NodeId, len_max: usize) {
         self.len_max_of = Some((from, len_max));
     }

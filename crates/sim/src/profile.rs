@@ -247,7 +247,7 @@ impl Profile {
 /// A property that the randomly chosen settings of a run may have: its name, and a function that tests for it.
 type Drawn = (&'static str, fn(&Profile) -> bool);
 
-/// The properties that the randomly chosen settings of a run may have. Each property must occur at least once over many runs.
+/// Named conditions on the random settings of a run, such as "cluster of 3". The coverage check requires that each condition holds in at least one run.
 pub const DRAWN: [Drawn; 43] = [
     ("calm", |profile| profile.calm),
     ("cluster of 1", |profile| profile.nodes == 1),
@@ -424,8 +424,8 @@ impl Faults {
         self
     }
 
-    /// Enables membership changes in most runs. The simulator damages no disk after a membership change. To keep disk damage well tested, this
-    /// function enables extra damage in the runs without membership changes.
+    /// Enables membership changes in most runs, and extra disk damage in the other runs. The extra damage is needed for test coverage: in a run with
+    /// membership changes, the simulator stops damaging disks at the first change.
     fn with_members_or_damage(mut self, rng: &mut Rng) -> Faults {
         let mut changes = false;
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
@@ -435,7 +435,8 @@ impl Faults {
             changes |= *class == Class::Members && *weight > 0;
         }
         if !changes && rng.chance(400) {
-            // An older copy of a disk is restored only while all disks are intact, so disable the other kinds of damage.
+            // This run tests the fault that replaces a disk with an older copy. That fault requires all disks to be intact, so disable the faults
+            // that damage disks.
             self.damage_from_us = 0;
             for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
                 if class.damages() || *class == Class::Losses {
@@ -530,7 +531,7 @@ const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 fn draw_weight(class: Class, rng: &mut Rng, ambush: u64) -> u64 {
     match class {
         Class::Ambush => ambush,
-        // `Hostile`, `Absence` and `ForeignLog` get their weights later, from separate random generators.
+        // These three fault classes get their weights later, from separate random generators.
         Class::Hostile | Class::Absence | Class::ForeignLog => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }

@@ -82,8 +82,8 @@ impl Queue {
         Some(next)
     }
 
-    /// Advances the queue's ring buffer of near events, so that it begins at the time slot `slot`. Events that now fall in its time range move there
-    /// from the heap `later`.
+    /// Advances the queue's timing wheel so that it begins at the time slot `slot`. Then moves the events that the wheel now covers from the overflow
+    /// heap into the wheel.
     fn begin_at(&mut self, slot: u64) {
         self.first = slot;
         while let Some(Reverse(next)) = self.later.peek()

@@ -1,5 +1,6 @@
-//! A recipe identifies a run: a seed, and overrides for the settings that the seed draws. Its text form is the options of `run`,
-//! `replay` and `shrink`. Failure reports and the corpus use that form.
+//! A recipe describes how to reproduce a simulator run. It holds a random seed, which determines all settings, and optional overrides for some settings.
+//!
+//! Failure reports and saved regression runs write a recipe as command-line options for `run`, `replay` and `shrink`.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -89,8 +89,8 @@ fn process(client: ClientId) -> u64 {
     u64::from(client.0) * 2
 }
 
-/// A client's second process id in the history, used for its commands to declared machines. One request can hold both such a command and a list
-/// append. The history allows only one open operation for each process id, so the client needs two ids.
+/// The process id under which the linearizability check records a client's commands to declared machines. The check allows only one pending operation
+/// per process id. A client can have another operation pending at the same time, so it needs this second id.
 fn machine_process(client: ClientId) -> u64 {
     u64::from(client.0) * 2 + 1
 }

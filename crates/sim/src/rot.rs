@@ -25,7 +25,7 @@ impl Rot {
     pub fn strike(self, disk: &SimDisk, id: EntryId, rng: &mut Rng) -> Option<String> {
         let (name, mut bytes, at, len) = find(disk, id)?;
         match self {
-            // Flip a bit after the entry id, in the header or the body, so that the record can still be found.
+            // Flip a bit anywhere after the record's entry id. The id must stay intact so that the record can still be found.
             Rot::Bit => {
                 let offset = usize::try_from(rng.below((len - TIME_AT) as u64)).expect("a record is small");
                 bytes[at + TIME_AT + offset] ^= 1 << rng.below(8);
@@ -78,5 +78,5 @@ const KIND_AT: usize = 8;
 const ID_AT: usize = 16;
 const TIME_AT: usize = 32;
 const HEAD_LEN: usize = 40;
-/// The kinds of records that hold an entry: no-op, command, membership, and the same three repaired.
+/// The kinds of log record that hold an entry: no-op (2), command (3) and membership (4). Kinds 8 to 10 hold repaired copies of such entries.
 const ENTRY_KINDS: [u8; 6] = [2, 3, 4, 8, 9, 10];

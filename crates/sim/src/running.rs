@@ -64,7 +64,7 @@ pub(crate) struct Running {
     pub(crate) refused: Option<WriteNumber>,
     to_apply: VecDeque<ToApply>,
     applier_is_busy: bool,
-    /// How many of the hashes that the state machine records after each command have been compared with those of other nodes.
+    /// The state machine records a hash of its state after each command. This field counts the hashes already compared with those of other nodes.
     pub(crate) fingerprints_seen: usize,
     /// How many of the state machine's job records have been compared with the model in `check/jobs.rs`.
     pub(crate) observed_seen: usize,

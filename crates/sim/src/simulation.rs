@@ -196,7 +196,7 @@ where
         (ended, world.trace().clone())
     }
 
-    /// The seeds to run, and whether the environment names them.
+    /// Returns the seeds to run, and `true` if they come from the environment variable `QUORATE_SIM_SEED`.
     fn wanted(&self) -> (RangeInclusive<u64>, bool) {
         match std::env::var(SEED_VARIABLE) {
             Ok(text) => {

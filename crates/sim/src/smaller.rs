@@ -36,7 +36,8 @@ pub(crate) fn smaller(recipe: &Recipe, runs_max: u64) -> ExitCode {
     ExitCode::from(ended.exit_code())
 }
 
-/// Executes `recipe`. Returns the size of the run if it breaks the same rule as `wanted`.
+/// Runs the simulation that `recipe` describes. If the run breaks the same rule as `wanted`, returns the run's size (its numbers of nodes, clients,
+/// faults and so on).
 fn failure(recipe: &Recipe, wanted: &Ended) -> Option<Failure> {
     let mut world = recipe.world(TraceMode::Off);
     let ended = attempt(&mut world);

@@ -58,7 +58,7 @@ pub struct Client {
     shared_len: u64,
     /// The last revision that this client has seen of the `lifecycle` instance that all clients share.
     shared_revision: u64,
-    /// The random generator for the client's commands to the machine with many versions (`check/versions.rs`).
+    /// The random generator for the client's commands that test the versioning of machine definitions (`check/versions.rs`).
     versions: Rng,
     /// The random generator for the client's job commands (`check/jobs.rs`).
     jobs: Rng,
@@ -92,7 +92,7 @@ enum Doing {
 }
 
 impl Client {
-    /// A client that has not begun.
+    /// Creates a simulated client that has not sent any request yet.
     pub fn new(seed: u64, id: ClientId) -> Client {
         let mut rng = Rng::stream(seed, &format!("client {}", id.0));
         let (uses_session, moves_machine) = (rng.chance(700), rng.chance(400));

@@ -384,7 +384,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether every client has finished, every timer has fired, and every healed member has applied all committed entries.
+    /// Whether the run has converged: all clients have finished, all timers have fired, and all healthy members have applied all committed entries.
+    /// Nodes that the simulator deliberately leaves broken are ignored.
     fn has_converged(&self) -> bool {
         let committed = self.scene.checks.committed();
         let whole = |node: &NodeId| {

@@ -53,7 +53,7 @@ impl fmt::Display for Holder {
     }
 }
 
-/// Whether a domain or the name of a client has only letters, digits, `.`, `-` and `_`, and at most 64 of them.
+/// Whether `text` is a valid domain or client name. It must be 1 to 64 characters long, and contain only ASCII letters, digits, `.`, `-` and `_`.
 pub(crate) fn is_plain(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     (1..=64).contains(&text.len()) && text.bytes().all(fits)

@@ -164,7 +164,7 @@ pub(crate) async fn certificate_ends(tls: Option<Tls>, certificate: Option<Certi
     }
 }
 
-/// Calls [`Endpoint::check_peer`] on a thread that may block. A refusal comes with the details for this node's log.
+/// Runs [`Endpoint::check_peer`] with `spawn_blocking`. If the check fails, returns the refusal for the peer, and an error message for this node to log.
 pub(crate) async fn check_peer(
     endpoint: &Endpoint,
     peer: NodeId,

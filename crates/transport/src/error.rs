@@ -36,7 +36,7 @@ pub enum FrameError {
         /// The flags byte in the header of the frame.
         flags: u8,
     },
-    /// The length exceeds the limit. No memory was allocated for it.
+    /// The frame's body length exceeds the limit. No memory was allocated for the body.
     #[error("the frame's body has {len_bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
         /// The body length according to the frame's header, in bytes.
@@ -63,7 +63,7 @@ pub enum FrameError {
 /// Why a handshake message is not valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
-    /// More bytes are needed.
+    /// The handshake message has not fully arrived yet.
     #[error("the handshake is not complete")]
     Incomplete,
     /// The first bytes are those of an HTTP request or response.
@@ -74,7 +74,7 @@ pub enum HandshakeError {
         "the other side uses TLS, and this node does not: give all nodes of the cluster a TLS folder, or none"
     )]
     Tls,
-    /// The first bytes are not those of this protocol.
+    /// The received data does not start with the magic bytes of Quorate's peer protocol.
     #[error("the other side does not speak the peer protocol of Quorate")]
     WrongMagic,
     /// The message is longer than the limit. No memory was allocated for it.
@@ -143,7 +143,7 @@ impl fmt::Display for RefusalCode {
 pub struct Refusal {
     /// Why the handshake was refused, as a code.
     pub code: RefusalCode,
-    /// The reason and what to do, as text.
+    /// A message for the operator: why the handshake was refused, and how to fix the problem.
     pub text: String,
     /// The most recent `StartId` that the refusing node has seen from the refused node. Set only with the code `OlderStart`.
     pub known_start: Option<StartId>,

@@ -171,8 +171,8 @@ impl FrameReader {
     }
 }
 
-/// The check value of length, kind and flags: the low half of their inverted CRC-32C. It is inverted so that a header
-/// of zeros is not valid.
+/// Computes the checksum of a frame header's length, kind and flags fields. It takes their CRC-32C, inverts it, and keeps the low 16 bits. The
+/// inversion makes an all-zero header invalid.
 fn header_check(head: &[u8]) -> u16 {
     let [low, high, _, _] = (!crc32c::crc32c(&head[0..6])).to_le_bytes();
     u16::from_le_bytes([low, high])

@@ -32,7 +32,7 @@ pub struct Hello {
     pub start: StartId,
     /// The node that the caller wants to reach.
     pub to: NodeId,
-    /// The purpose of the connection. An optional field: without it the connection is for messages.
+    /// Whether the connection is for latency-sensitive messages or for bulk transfers. If the handshake omits this field, the default is `Lane::Messages`.
     pub lane: Lane,
 }
 

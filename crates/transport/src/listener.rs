@@ -566,7 +566,8 @@ impl ListenerState {
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The estimated size of a decoded message. It counts toward the inbox's byte budget in addition to the frame.
 const MESSAGE_BYTES: usize = 128;
-/// Connections that end within this time are logged only at debug level, unless they sent an invalid message.
+/// The minimum duration of a connection that is logged at info level. A shorter connection is logged at debug level. An invalid message is always
+/// logged as an error.
 const BRIEF: Duration = Duration::from_secs(1);
 /// The shortest time between two warnings about failed handshakes.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);

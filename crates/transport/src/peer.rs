@@ -242,9 +242,11 @@ impl Worker {
                         {
                             let _ = inbox.send(wrap(LinkEvent::Disowned)).await;
                         }
-                        // A peer refuses the handshake if it has seen a newer start of this node, and reports that start as `known`. Ignore the
-                        // refusal if this node's start number is already above `known`. That can happen when a suspended peer answers an old
-                        // handshake late.
+                        // The peer refused the handshake because this node seemed to run on outdated data. `known` is the newest `StartId` that the
+                        // peer has seen from this node.
+                        //
+                        // Ignore the refusal if this node's current `StartId` has a higher number. That can happen when a suspended peer answers an
+                        // old handshake late.
                         if let LinkError::Refused(Refusal { known_start: Some(known), .. }) = error
                             && known.number >= (self.endpoint.start)().number
                         {

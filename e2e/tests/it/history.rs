@@ -278,7 +278,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     Some((changes, rejected))
 }
 
-/// Converts the result of a creation for the linearizability check; `None` if its effect is unknown.
+/// Converts the result of a request to create an instance into an `Answer` for the linearizability check. Returns `None` if the request's effect is unknown.
 pub(crate) fn told_of_creation(answer: &Result<Creation, ClientError>) -> Option<Answer> {
     match answer {
         Ok(Creation::Created(created)) => Some(Answer::Moved(standing(&created.state, created.revision))),

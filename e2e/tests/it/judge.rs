@@ -20,8 +20,8 @@ fn standing(revision: u64) -> Standing {
     Standing { phase, revision }
 }
 
-/// The newest state of the instance that a write had returned before `operation` was called. The answer to `operation`
-/// must not show an older state.
+/// Looks at the writes to the same instance that completed before `operation` began, and returns the newest state in their answers. The answer to
+/// `operation` must not show an older state.
 fn known_before(record: &Record, operation: &Operation) -> Option<Standing> {
     let others = record.operations().iter().filter(|other| other.object == operation.object);
     let moves = others.filter_map(|other| {

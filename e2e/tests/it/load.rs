@@ -238,7 +238,6 @@ pub(crate) fn connect_patiently(endpoints: &str) -> Client {
     connect_with(endpoints, RetryPolicy { attempts_max: 40, ..RetryPolicy::default() })
 }
 
-/// A client of these endpoints with the given retry policy.
 pub(crate) fn connect_with(endpoints: &str, retry: RetryPolicy) -> Client {
     let endpoints = Endpoint::parse_list(endpoints).expect("addresses");
     let config = ClientConfig { request_timeout: ATTEMPT, retry, ..ClientConfig::new(endpoints) };

@@ -204,7 +204,7 @@ fn a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up()
             cluster.net().expect("it has one").narrow(follower, 256).expect("a queue");
             Some(Box::new(move |cluster: &Cluster| {
                 let (begin, net) = (Instant::now(), cluster.net().expect("it has one"));
-                // On a slow machine the load may not fill the link. So the rate is halved until packets are dropped.
+                // On a slow machine, the test's traffic may not saturate the link. So halve the link's bandwidth repeatedly until it drops packets.
                 let mut kilobits = 256;
                 let dropped = loop {
                     std::thread::sleep(Duration::from_millis(200));

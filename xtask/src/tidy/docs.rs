@@ -13,8 +13,8 @@ use crate::tidy::{Finding, TextFile, Tree};
 /// The documents in which tidy checks that each mentioned source file and function exists.
 const MAPS: &[&str] =
     &["ARCHITECTURE.md", "AGENTS.md", "docs/life-of-a-proposal.md", "SECURITY.md", "docs/security-audit.md"];
-/// The document that lists each function that a proposal passes through, and the maximum number of these functions. Lower
-/// the number whenever a function is removed.
+/// A document and a limit. The document lists the functions that a proposal passes through. The limit is the maximum number of functions in that
+/// list; lower it whenever a function is removed.
 const WAY: (&str, usize) = ("docs/life-of-a-proposal.md", 55);
 /// The documents that describe a byte format.
 const FORMATS: &[&str] = &["docs/log-format.md", "docs/wire-format.md"];
@@ -122,7 +122,8 @@ fn check_ties(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The `<!-- describes: ... -->` line with the current hash of the source file `path`. Comments, layout and tests do not affect the hash.
+/// Builds the `<!-- describes: ... -->` line that a document must contain to show that it is up to date with the source file `path`. The line holds a
+/// hash of that file, without comments, formatting and tests.
 fn tie_line(tree: &Tree, path: &str) -> Option<String> {
     let essence = tree.get(path)?.rust.as_ref()?.essence();
     let digest = Sha256::digest(essence.as_bytes());

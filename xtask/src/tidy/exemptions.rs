@@ -9,7 +9,7 @@ pub struct Exemption {
     pub rule: &'static str,
     /// The path of the file that is exempt from the lint rule, relative to the workspace root.
     pub path: &'static str,
-    /// Why the file may break the rule.
+    /// Why the file is exempt from the lint rule.
     pub reason: &'static str,
 }
 

@@ -207,7 +207,7 @@ fn show(output: &mut Output, contents: &Contents) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// A writer that keeps only the last bytes of a snapshot. They contain the numbers of definitions and instances.
+/// A writer that keeps only the last bytes of a snapshot. These bytes say how many definitions and instances the snapshot contains.
 struct End {
     last: Vec<u8>,
     progress: Progress,

@@ -37,13 +37,12 @@ pub(crate) async fn status(context: &mut Context) -> Result<Exit, Failure> {
 /// Runs `cluster add`: adds a node, and prints its id and the command that starts it.
 pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, Failure> {
     let added = context.client.add_member(add).await.map_err(Failure::of_write)?;
-    // This command cannot check that the new node supports the cluster's feature level, so it prints a warning.
-    // If the level cannot be fetched, skip the warning: the node was added anyway.
+    // Warn the user that the new node must support the cluster's feature level: this command does not contact the new node. If the request for the
+    // cluster status fails, skip the warning, because the node has already been added.
     let levels = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
     if let Some(level) = levels.iter().filter_map(|member| member.feature_level).max() {
         warn(&format!(
-            "node {} must understand feature level {level}, otherwise it does not start; \
-             `quorate server --join` without --id checks this before it adds the node",
+            "start node {} with the same version of the program as the other nodes: it must understand feature level {level}",
             added.id
         ));
     }
@@ -57,7 +56,8 @@ pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, 
     let (id, peer, endpoints) = (added.id, &add.peer, context.client.endpoint_list());
     let member = endpoints.split(',').next().unwrap_or_default();
     note(&format!(
-        "start the node: quorate server --join {member} --id {id} --listen-peer {peer} --data-dir EMPTY-FOLDER"
+        "start the node: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-FOLDER\n\
+         if node {id} has run before, it needs its old data folder; if that folder is lost, add a new node with --replaces {id}"
     ));
     Ok(Exit::Ok)
 }
@@ -65,7 +65,7 @@ pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, 
 /// Runs `cluster promote`: the learner becomes a voter when it has caught up.
 pub(crate) async fn promote(context: &mut Context, node: u64) -> Result<Exit, Failure> {
     let changed = context.client.promote_member(node).await.map_err(Failure::of_write)?;
-    tell(context, &changed, "becomes a voter when it has caught up")
+    tell(context, &changed, "is a voter, or becomes a voter when it has caught up")
 }
 
 /// Runs `cluster remove`: removes a node from the membership. Afterwards the node can be stopped.

@@ -113,7 +113,10 @@ fn refuse_unfinished(config: &mut ServerConfig, note_file: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Binds the socket for peers. For port 0 it first tries the port of an interrupted join, because the cluster may have registered that port.
+/// Binds the socket on which this node listens for peers.
+///
+/// `asked_before` is the address that this node used in an earlier, interrupted attempt to join. The cluster may have registered that address. So if
+/// `address` has port 0 (any port), the earlier port is tried first.
 fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failure> {
     let port_of = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
     if let Some((host, "0")) = address.rsplit_once(':')

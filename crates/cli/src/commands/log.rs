@@ -45,7 +45,7 @@ struct TotalsJson {
     level: u16,
 }
 
-/// `log inspect DIR`. It fails if there is damage.
+/// Runs `quorate log inspect DIR`: checks the files in a node's data folder and prints the findings. Fails if it finds damage.
 pub(crate) fn inspect_log(output: &mut Output, dir: &Path, entries: bool) -> Result<Exit, Failure> {
     let folder = data_folder(dir)?;
     let disk = RealDisk::read_only(&folder).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;

@@ -226,7 +226,7 @@ impl Signals {
         }
     }
 
-    /// Waits for a request to stop.
+    /// Waits for a signal that tells the process to stop.
     pub(crate) async fn stop(&mut self) {
         while self.next().await != SignalRequest::Stop {}
     }

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The minimum timeout of a request, so that it has time to connect even if the import's own timeout has almost expired.
 const CALL_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// The state that all requests of an import share: the client, the machine, the session id and the time of the last answer.
+/// Data shared by all requests of an import: the client, the machine name, the session id and the time of the cluster's last answer.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) client: Client,
@@ -147,8 +147,8 @@ impl Session {
         }
     }
 
-    /// Whether a request must be sent again after this error. False if the cluster has forgotten its answer. `line` is the
-    /// line in the imported file, for the error message.
+    /// Whether a request must be sent again after `error`. Returns false if the cluster no longer stores the reply to the request. `line` is the line
+    /// number in the imported file, used in error messages.
     fn must_repeat(&self, error: ClientError, line: Option<u64>) -> Result<bool, Failure> {
         match &error {
             ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forgotten => {

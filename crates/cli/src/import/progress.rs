@@ -34,7 +34,7 @@ impl Progress {
         Progress { bar, started: Instant::now(), told: Instant::now(), rows: 0 }
     }
 
-    /// Updates the progress of the first pass: `row` rows and `bytes` bytes have been checked.
+    /// Updates the progress display while the import checks its file. `row` and `bytes` count the rows and bytes checked so far.
     pub(crate) fn checked(&mut self, row: u64, bytes: u64) {
         if !row.is_multiple_of(ROWS_PER_LOOK) {
             return;
@@ -87,7 +87,7 @@ impl Progress {
         }
     }
 
-    /// Removes the progress bar from the terminal. If the import has begun to propose rows, the result is the time since it began to do so.
+    /// Removes the progress bar from the terminal. Returns the time spent in the current phase of the import (checking rows or proposing them).
     pub(crate) fn finish(&mut self) -> Duration {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();

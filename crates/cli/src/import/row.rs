@@ -3,7 +3,7 @@
 use quorate_api::proposal::Propose;
 use serde_json::{Map, Value};
 
-/// A valid row.
+/// A valid row of the imported file.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
     /// The number of the row, from 1. The sequence numbers in the row's request ids are derived from it.

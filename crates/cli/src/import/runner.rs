@@ -77,10 +77,10 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Sends all rows of the imported file to the cluster, and waits for all replies.
+    /// Sends all rows of the imported file to the cluster. Succeeds when every row has a reply.
     ///
     /// # Errors
-    /// Stops at the first failure and returns it. The method does not wait for the replies to rows in flight; a repeated import sends those rows again.
+    /// Returns the first failure immediately, even if other rows are still in flight. A repeated import sends those rows again.
     pub(crate) async fn run(&mut self, source: &Source, progress: &mut Progress) -> Result<(), Failure> {
         let mut rows = source.rows()?;
         let mut tick = tokio::time::interval(PROGRESS_EVERY);

@@ -24,11 +24,11 @@ pub(crate) struct Scan {
     /// For each event name, the number of rows in the imported file that propose this event. `targets` has the same counts for target states.
     pub(crate) events: BTreeMap<String, u64>,
     pub(crate) targets: BTreeMap<String, u64>,
-    /// The session id, computed from the file and the name of the machine.
+    /// The session id of the import: a hash of the imported file's content and the machine name.
     pub(crate) session: u128,
 }
 
-/// Reads the whole file once.
+/// Reads the whole file to be imported. Checks and counts its rows, and computes the session id.
 pub(crate) fn scan(source: &Source, machine: &str, progress: &mut Progress) -> Result<Scan, Failure> {
     let mut rows = source.rows()?;
     let mut known = KnownIds::new();

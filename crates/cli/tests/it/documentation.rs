@@ -18,7 +18,10 @@ fn page(name: &str) -> String {
     std::fs::read_to_string(path).expect("the page is part of the project")
 }
 
-/// The commands in the `console` blocks of a document. Any other code block that follows a file name is written to that file in `dir`.
+/// Returns the commands in the `console` blocks of a document.
+///
+/// Also creates the document's example files in `dir`. An example file appears in the document as a line with the file name, followed by a code block
+/// with the content.
 fn examples(name: &str, dir: &Path) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut block: Option<(String, String)> = None;

@@ -257,8 +257,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     for id in ["18446744073709551615", "9007199254740993", "9007199254740992"] {
         dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(3, &["err:id"]);
     }
-    let words =
-        ["out:n5", "err:node 5 must understand feature level 4", "err:--id 5 --listen-peer 127.0.0.1:9"];
+    let words = ["out:n5", "err:must understand feature level 4", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
     // Regression test: if a node from `cluster add` is started without `--id`, the hint must suggest `--id`. It used to suggest only a removal.
     let data = dir.path().join("added").to_string_lossy().into_owned();
@@ -368,7 +367,7 @@ impl LostAnswer {
                     lost = true;
                     continue;
                 }
-                // The caller may have closed the connection.
+                // Ignore a write error: the proxy's client may have closed the connection.
                 let _ = caller.write_all(&answer);
             }
         });

@@ -126,7 +126,7 @@ fn check_shows_every_fault_with_its_place_and_needs_no_cluster() {
     quorate(&["check", &lonely, "--strict"]).check(1, &["err:B", "out:refused"]);
     quorate(&["check", "/does/not/exist.toml"]).check(1, &["err:cannot read /does/not/exist.toml"]);
     quorate(&["check", "definition.yaml"]).check(2, &["err:.toml or .json"]);
-    // After a missing file the other files are checked too.
+    // If one file is missing, `quorate check` still checks the other files.
     let all = ["check", "/does/not/exist.toml", &bad, "definition.yaml", &good];
     quorate(&all).check(
         2,

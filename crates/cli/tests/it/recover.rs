@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use crate::cli::{Run, program, quorate, write};
 use crate::cluster::{BOUND, Dev};
 
-/// A node as `quorate server`. Killed when dropped.
+/// A running `quorate server` process. Dropping this value kills the process.
 pub(crate) struct Server {
     child: Child,
     pub(crate) api: String,
@@ -168,7 +168,7 @@ fn refused(survivor: &str, new: &str, old: &str) {
     assert!(!Path::new(new).exists(), "nothing was made");
 }
 
-/// Restarts a node of the old cluster with the address of the new cluster's first node as a peer, and checks that it is refused.
+/// Checks that the new cluster refuses a node of the old cluster. The old node is restarted and connects to `first`, a node of the new cluster.
 fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
     let settings = write(
         dir,

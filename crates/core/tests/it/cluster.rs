@@ -88,7 +88,7 @@ impl Disk {
     }
 }
 
-/// The position of an index in a list that begins with index 1.
+/// Converts a log index (counted from 1) to a `Vec` index (counted from 0).
 fn place(index: Index) -> usize {
     usize::try_from(index.0 - 1).expect("test logs are short")
 }

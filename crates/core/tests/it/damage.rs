@@ -1,5 +1,7 @@
-//! Entries that a disk has lost come back from peers or stay missing; they are never guessed ("Protocol-Aware Recovery", FAST 2018; T79,
-//! `DamageCutAsTornTail`).
+//! Tests for entries that a disk has lost. A node gets such entries back from its peers, or they stay missing. It never guesses their content. See
+//! the paper "Protocol-Aware Recovery" (FAST 2018).
+//!
+//! Related: known bug T79 and the planted bug `DamageCutAsTornTail`.
 
 use bytes::Bytes;
 use quorate_core::config::Config;
@@ -198,8 +200,8 @@ fn an_append_repairs_under_the_same_id_and_cuts_under_another() {
     }
 }
 
-/// If a majority elects a leader without the damaged node, the entry that only that node held was not committed. The new leader's entries
-/// replace it.
+/// A node has damaged entries that no other node holds. The other nodes elect a leader without it, so these entries cannot have been committed. The
+/// new leader's entries replace them.
 #[test]
 fn a_lost_entry_that_nobody_else_holds_gives_way_to_the_next_leader() {
     let mut cluster = Cluster::of_terms(&[&[1, 1], &[1, 1], &[1, 1, 1, 1]]);
@@ -295,8 +297,8 @@ fn questions_without_answers_become_rare() {
     assert!(late <= 2 * 2_000 / 80 + 2, "two questions in eight election timeouts at most: {late}");
 }
 
-/// A node runs only one disk read at a time for all damaged peers. Each answer is limited in bytes and contains only entries with exactly
-/// the requested ids.
+/// A node serves repair requests with at most one disk read at a time, even if several peers ask. Each response has a size limit and contains only
+/// requested entries.
 #[test]
 fn a_peer_gives_back_what_fits_one_message_and_reads_for_one_at_a_time() {
     let entry = |index: u64, term| Entry {

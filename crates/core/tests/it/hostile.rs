@@ -1,5 +1,5 @@
-//! Messages that a hostile member may send. Each is dropped and reported, and the receiver does not change: no assertion fails, the term does not
-//! rise out of reach, and nothing is committed. Known bug Q07.
+//! Tests for messages that a hostile member may send. The receiver drops and reports each message. It does not panic, does not adopt a huge term that
+//! would block future elections, and commits nothing. Known bug Q07.
 
 use std::sync::Arc;
 

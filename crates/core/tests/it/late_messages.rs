@@ -367,7 +367,7 @@ fn entries_read_back_are_checked_against_the_log_of_now() {
     cluster.sent();
     cluster.step(1, fetched(entries.clone()));
     assert_eq!(cluster.sent().len(), 1, "and the right ones are sent");
-    // A node that has lost the leadership meanwhile ignores the entries that were read from disk.
+    // The leader steps down while it reads entries from disk for a peer. When the read completes, the node does not send the entries.
     let mut cluster = leader_with_a_tiny_window();
     cluster.ask(2, 1, 9, heartbeat_answer(0, 0));
     cluster.step(1, fetched(entries));

@@ -228,7 +228,8 @@ fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
     cluster.cuts.insert((id(1), id(2)));
     cluster.tick(12);
     assert!(is_leased(&mut cluster, 1_010), "node 3 has answered newer rounds");
-    // Node 2 has heard none of the newer rounds, and stands for election. Node 3 has heard them.
+    // Deliver the delayed `TimeoutNow`. Node 2 has missed all heartbeats sent after that message, so it starts an election. Node 3 has received those
+    // heartbeats.
     cluster.network.clear();
     cluster.cuts = [(id(2), id(1))].into();
     cluster.deliver(word);

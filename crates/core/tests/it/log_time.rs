@@ -63,7 +63,7 @@ fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
     check(&[-year, 0], 5, Some(5));
     check(&[year, year, 0, 0], 5, Some(5));
     check(&[-year, -year, 0, 0], 5, Some(5));
-    // The timestamp stays close to the *quorum time*: the clocks of a quorum show this time or a later one. Exactly half of the nodes are not a quorum.
+    // The timestamp stays close to the latest time that the clocks of a quorum have all reached. Exactly half of the nodes are not a quorum.
     check(&[year], 5, Some(5));
     check(&[0], year, Some(bound));
     check(&[year, 0, 0], year, Some(bound));
@@ -197,8 +197,8 @@ fn a_log_that_is_ahead_runs_at_half_speed_even_with_an_entry_in_each_millisecond
     }
 }
 
-/// A leader allows a larger clock skew if its readings of the peers' clocks are old. A slow network must not have this effect. In this test, each
-/// heartbeat is answered only after the next one was sent.
+/// A slow network must not increase the clock skew that the leader allows. In this test, each heartbeat is answered only after the next one was sent.
+/// The peer's clock values in these answers are still too recent to justify a larger skew.
 #[test]
 fn a_slow_network_does_not_widen_the_allowed_skew() {
     let mut cluster = led_with_clocks();

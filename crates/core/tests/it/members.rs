@@ -56,7 +56,7 @@ fn led_by_one(size: u64) -> Cluster {
     cluster
 }
 
-/// While a leader lives, a node accepts messages from all members, even from the newest learner, but not from unknown nodes. Known bug Q07.
+/// A leader accepts messages from all members, even from the newest learner, but not from unknown nodes. Known bug Q07.
 #[test]
 fn the_newest_member_is_heard_while_a_leader_lives_and_a_stranger_is_not() {
     let mut cluster = led_by_one(3);
@@ -343,7 +343,7 @@ fn s4_no_more_members_than_the_bound() {
     assert_eq!(membership.after(&change), Err(ClusterRefusal::TooMany));
 }
 
-/// After any sequence of changes, each membership follows from the one before, and no id is used twice.
+/// Tries all sequences of membership changes in a small cluster. Each change must lead to a valid next membership, and must not reuse a node id.
 #[test]
 fn s4_3_every_way_through_the_changes_is_sound() {
     let mut seen = std::collections::BTreeSet::new();

@@ -121,10 +121,7 @@ fn a_heartbeat_that_shows_a_loss_commits_nothing() {
 }
 
 /// Node 2 acknowledges an entry of the new leader, and is then restored from an older copy of its data folder. The copy holds an entry of a former
-/// leader at the same index. Node 2 must not commit that outdated entry.
-///
-/// This rule holds even if the leader cannot prove the data loss to node 2. The proof needs a keyed hash from a heartbeat response of node 2, and the
-/// leader has no such response yet.
+/// leader at the same index. Node 2 must not commit that outdated entry, even if it does not yet know that it has lost data.
 #[test]
 fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     let mut cluster = Cluster::of_terms(&[&[1], &[1, 2], &[1]]);
@@ -163,7 +160,8 @@ fn a_node_that_learns_of_its_loss_takes_back_the_vote_that_it_was_about_to_give(
     assert_eq!(cluster.sent(), []);
 }
 
-/// A restored node stays behind while the missing entries are only in memory, because a crash would lose them again.
+/// A node that was restored from an older copy receives its lost entries again. It keeps its `behind` flag until these entries are on disk, because a
+/// crash could lose them again.
 #[test]
 fn a_restored_voter_is_behind_until_the_missing_entries_are_on_its_disk() {
     let mut cluster = restored();
@@ -193,7 +191,8 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
             cluster.deliver(envelope);
         }
     }
-    // Deliver the outdated acknowledgement. `ask` also discards the entries that the leader has just sent to node 2.
+    // Deliver node 2's outdated acknowledgement to the leader. The test helper `ask` first empties the network, so the entries that the leader has
+    // just sent to node 2 are lost.
     cluster.ask(2, 1, 1, Message::AppendResponse { matched });
     assert!(cluster.raft(2).is_behind());
     cluster.tick(30);
@@ -311,8 +310,9 @@ fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     assert!(!cluster.raft(2).is_behind());
 }
 
-/// A node believes that it has lost entries only if the heartbeat carries the node's own keyed hash (seal). Otherwise a hostile member could stop all
-/// nodes from voting. Known bug Q07.
+/// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim only if the heartbeat also returns a keyed hash
+/// (seal) that the node sent to the leader earlier. Without this check, a hostile member could forge such claims and stop all nodes from voting.
+/// Known bug Q07.
 #[test]
 fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     let mut cluster = Cluster::new(3);
@@ -336,8 +336,11 @@ fn a_loss_is_believed_only_with_the_seal_of_this_node() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// A node that has lost data clears its `behind` flag only if a heartbeat carries the id of its latest loss, and the node holds the entry that the
-/// heartbeat requires. The node also waits one election timeout first, to hear from a possible newer leader.
+/// A node reports a data loss, and the leader answers with the entry up to which the node must catch up. The node clears its `behind` flag only if
+/// all of these are true:
+/// - The answer belongs to the node's latest report.
+/// - The node holds that entry.
+/// - The node has waited one election timeout, to hear from a possible newer leader.
 #[test]
 fn only_the_answer_to_its_own_loss_ends_it() {
     let mut cluster = Cluster::new(3);
@@ -413,7 +416,7 @@ fn of_two_voters_the_one_that_is_behind_elects_the_other() {
     assert!(!cluster.raft(1).is_behind());
 }
 
-/// A node that has just started gives its peers time to tell it that its data folder is an older copy.
+/// A restarted node waits before it votes. This gives the peers time to report that the node's data folder is an older copy.
 #[test]
 fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election_timeout() {
     let granted = |prepare: &dyn Fn(&mut Cluster)| {

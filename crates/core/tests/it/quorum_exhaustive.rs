@@ -1,5 +1,5 @@
-//! Quorums: all memberships of up to five voters and up to five outgoing ones, with every overlap and every combination of answers,
-//! compared with independent definitions. Each membership also has a learner that always agrees and must not count.
+//! Compares the quorum functions with independent definitions. The tests cover all memberships with up to five voters and up to five outgoing voters,
+//! and all combinations of the voters' answers. Each membership also has a learner that always agrees and must not count.
 
 use quorate_core::entry::Membership;
 use quorate_core::quorum::{PollResult, has_quorum, poll_result, reached};

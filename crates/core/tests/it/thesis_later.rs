@@ -79,8 +79,8 @@ fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_anothe
     assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
 }
 
-/// Thesis 4.2.3, planted bug `PreVoteWhileLeaderLives`: while a node hears a leader, it refuses vote and pre-vote requests, and its term does not
-/// rise.
+/// While a node hears from a leader, it must refuse vote and pre-vote requests and keep its term (thesis 4.2.3). Catches the planted bug
+/// `PreVoteWhileLeaderLives`.
 #[test]
 fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     let mut cluster = Cluster::new(3);

@@ -1,9 +1,9 @@
-//! Damages the files of stopped nodes at random, a thousand times. No start may then lose acknowledged data silently or
-//! be unsafe. The files come from a log on the real disk, with rotation, truncation, votes, snapshots, compaction and
-//! installs. `oracle.rs` compares each start with the acknowledged data.
+//! Damages the files of stopped nodes at random, a thousand times, and opens the log each time. Opening must never lose acknowledged data silently or
+//! return an older state; `oracle.rs` checks this. The files come from a log on the real disk, with rotation, truncation, votes, snapshots,
+//! compaction and installs.
 //!
-//! `cargo test -p quorate-log --test it damaged_files -- --nocapture` prints how each kind of damage ended. With
-//! `QUORATE_DAMAGES=20` the tests make twenty times as many runs.
+//! `cargo test -p quorate-log --test it damaged_files -- --nocapture` prints the outcomes for each kind of damage. With `QUORATE_DAMAGES=20` the
+//! tests make twenty times as many runs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -120,8 +120,8 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         let held = &held[held.len() + 1 - copied.len()..];
         for (copied, held) in copied.iter().zip(held) {
             assert_eq!(copied.id, held.id);
-            // Every copied membership entry must list the new members. Otherwise a joining node would refuse the log, because the step from the old
-            // members to the new members is not a valid change. Known bug Q25.
+            // The new cluster copies the old cluster's log, but every membership entry in the copy must list the new cluster's members. Otherwise a
+            // joining node would see an invalid membership change and refuse the log. Known bug Q25.
             match &copied.payload {
                 Payload::Membership(named) => assert_eq!(named, members),
                 Payload::Noop | Payload::Command(_) => assert_eq!(copied, held),
@@ -224,8 +224,7 @@ fn no_node_starts_on_a_folder_that_was_given_up() {
     assert!(look(&disk).is_ok(), "what it holds can still be seen");
 }
 
-/// The same changes on a disk and on an overlay have the same results, and the disk below the overlay does not
-/// change.
+/// An `Overlay` is an in-memory copy-on-write layer over a disk. It must behave like a normal disk, and must never change the disk below it.
 #[test]
 fn an_overlay_shows_what_a_disk_would_and_changes_nothing() {
     for seed in 0..200 {

@@ -120,8 +120,8 @@ fn every_segment_keeps_room_for_a_vote() {
     }
 }
 
-/// Installs a received snapshot on a disk that is full after `skipped` operations that need space. If the install fails, writes a
-/// vote and repeats the install with enough space.
+/// Installs a received snapshot while the disk reports "full" once. `skipped` is the number of operations that still get space before this error. If
+/// the install fails, writes a vote and repeats the install.
 fn install_on_a_full_disk(disk: &SimDisk, skipped: u64) -> Result<bool, LogError> {
     let (mut log, _) = open(disk, 4096)?;
     persist(&mut log, 1, Some(vote(1, 1)), &commands(1, 2..=4))?;

@@ -42,7 +42,7 @@ pub(crate) fn command(term: u64, index: u64, len: usize) -> Entry {
     }
 }
 
-/// Commands of 100 bytes with these indices.
+/// Creates one entry with a 100-byte command for each index in `indices`.
 pub(crate) fn commands(term: u64, indices: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
     indices.map(|index| command(term, index, 100)).collect()
 }

@@ -17,7 +17,7 @@ pub(crate) struct Truth {
     pub(crate) hard_state: HardState,
     /// All entries from index 1 on, including those that snapshots cover.
     pub(crate) entries: Vec<Entry>,
-    /// The known peers.
+    /// The peers that the node has recorded: a map from node id to incarnation.
     pub(crate) peers: BTreeMap<u64, u128>,
     /// A function that returns the expected size of a snapshot's state, given the last entry of the snapshot.
     pub(crate) state_len: fn(EntryId) -> usize,

@@ -153,8 +153,8 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
         bytes[start + sector * SECTOR..][..SECTOR].fill(0);
         disk.plant(&file, &bytes);
         let outcome = truth.check(&disk, SEGMENT_BYTES);
-        // If one of the batch's first two sectors is zeroed, the log lists entries as lost. The third sector is the footer: if it
-        // is zeroed, the log reports damage but loses nothing.
+        // Sectors 0 and 1 hold the entries of the damaged batch: zeroing either sector loses entries. Sector 2 is the batch's footer: zeroing it
+        // loses no entries, but the log still reports the damage.
         let wanted = [Outcome::Listed, Outcome::Listed, Outcome::Told][sector];
         assert_eq!(outcome, Ok(wanted), "sector {sector}");
     }
@@ -473,7 +473,7 @@ fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
     assert!(points > 100, "{points}");
 }
 
-/// The entries that [`repairing`] damages and repairs.
+/// The term and index of each entry that is damaged and then repaired in the function [`repairing`].
 const HOLES: [(u64, u64); 4] = [(1, 3), (2, 9), (3, 11), (3, 14)];
 
 /// Repairs a damaged log and closes it. The disk fails after `stop_after` operations, if given. Returns the disk and the number

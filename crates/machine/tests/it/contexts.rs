@@ -291,7 +291,7 @@ fn a_state_takes_no_more_instances_than_its_limit() {
     );
     assert_eq!(driver.line("propose shop/1 pack"), "Waiting -pack-> Packing r2");
     assert_eq!(driver.line("propose shop/2 pack"), full);
-    // The counts for the state limits are rebuilt after a restart.
+    // Restoring a snapshot must rebuild the number of instances in each state, so that a full state still refuses more instances.
     let bytes = bytes_of(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(driver.line("propose shop/2 pack"), full);

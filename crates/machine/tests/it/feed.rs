@@ -40,7 +40,7 @@ fn read(registry: &Registry, mut place: Place, filter: &EventFilter) -> Vec<Stri
     }
 }
 
-/// Returns the oldest position with `sub == 0` from which the event feed can still be read.
+/// Returns the oldest position from which the event feed can still be read. Tries only the first position of each log entry.
 fn start(registry: &Registry) -> Place {
     let exists = |place: &Place| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
     (0..).map(|index| Place { index, sub: 0 }).find(exists).unwrap()

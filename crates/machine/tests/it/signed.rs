@@ -104,7 +104,7 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
         let refused = told.contains("does not fit the text") || told.starts_with("payload_invalid");
         assert!(refused, "{from} -> {to}: {told}");
     }
-    // These proposals were not tampered with, but must be rejected too: their key, cluster, signer, expiry or format is wrong.
+    // Even without tampering, a signed proposal must be rejected if its key, cluster, signer, expiry or format is wrong.
     let with = |change: &dyn Fn(&mut SignedText), seed| {
         let mut text = start();
         change(&mut text);

@@ -38,8 +38,8 @@ pub struct Recovered {
     pub token: String,
     /// The only member of the new cluster. After a recovery it keeps its old id; after a restore from a backup it is node 1.
     pub node: NodeId,
-    /// The last entry of the new log, which holds the new membership. All entries before it come from the old cluster. Zero if an earlier call wrote
-    /// the new folder.
+    /// The last entry of the new cluster's log. It holds the new membership; all entries before it come from the old cluster. Zero if `recover` was
+    /// called again and an earlier call had already written this log.
     pub last: EntryId,
     /// The new data directory.
     pub directory: PathBuf,
@@ -51,7 +51,7 @@ pub enum RecoveryError {
     /// The checks of the old data folders do not allow a recovery.
     #[error("{0}")]
     Refused(Refusal),
-    /// The path for the new data is in use.
+    /// The path for the new cluster's data folder is already in use.
     #[error("{} {what}", .directory.display())]
     Taken {
         /// The path that cannot be used for the new data.
@@ -165,11 +165,12 @@ fn founding(
     beside: &Path,
 ) -> Result<Founding, RecoveryError> {
     let (node, config) = (mark.founder, Config::default());
-    // Use the last entry's term plus one. The highest known term is unsafe, because a hostile member may have raised it to the maximum.
+    // The new cluster starts with the term of the old cluster's last entry, plus one. Do not use the old cluster's highest known term: a hostile
+    // member may have raised it to the maximum.
     let term = before.id.term.next();
     Ok(Founding {
         owner: Wanted { cluster: mark.cluster, node },
-        incarnation: random_u128().map_err(|error| system("generate a cluster id for", beside, &error))?,
+        incarnation: random_u128().map_err(|error| system("generate an incarnation for", beside, &error))?,
         hard_state: HardState { term, vote: Some(node), behind: false },
         entry: Entry {
             id: EntryId { term, index: before.id.index.next() },

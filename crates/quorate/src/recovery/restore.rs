@@ -67,5 +67,5 @@ fn write(
     Ok((mark, founding.entry.id))
 }
 
-/// The first member of each restored cluster.
+/// The id of the first node of a cluster that is restored from a backup.
 const FIRST_NODE: NodeId = NodeId::new(1);

@@ -34,7 +34,7 @@ pub struct Found {
     pub(super) timestamp_ms: u64,
     /// The cluster's uptime (its total time with a leader) as recorded in the last entry, in milliseconds.
     pub(super) uptime_ms: u64,
-    /// Set if an earlier recovery has given up this folder's cluster. The value names the new cluster that replaced it.
+    /// The new cluster that replaces this folder's cluster, if an earlier recovery has already created one.
     pub given_up: Option<GivenUp>,
     pub(super) log: Log<Overlay<RealDisk>>,
     pub(super) stored: Stored,
@@ -112,7 +112,7 @@ impl Survey {
         })
     }
 
-    /// The highest node id that was ever used, as far as these folders know.
+    /// The highest node id that the old cluster ever used, according to its surviving data folders.
     pub(super) fn id_highest(&self) -> u64 {
         let known = self.found().flat_map(|found| &found.stored.memberships);
         let own = self.found().map(|found| found.node.get());

@@ -126,7 +126,9 @@ impl Survey {
 }
 
 /// Refuses a recovery if a folder holds no membership, if two folders belong to the same node, or if the surviving nodes can still elect a leader.
-/// Each candidate is checked against its own newest membership, because the nodes may disagree during a membership change.
+///
+/// To decide whether a node could win an election, the check uses that node's own newest membership. During a membership change, the nodes may hold
+/// different memberships.
 fn check_voices(voices: &[Voice]) -> Result<(), Refusal> {
     for (place, voice) in voices.iter().enumerate() {
         if voice.membership.voters.is_empty() {

@@ -351,7 +351,7 @@ pub(crate) fn processor_ticks(process: &str, thread: &str) -> u64 {
     used.sum()
 }
 
-/// A number from the environment.
+/// Reads a number from the environment variable `name`. Returns `default` if the variable is missing or invalid.
 pub(crate) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }

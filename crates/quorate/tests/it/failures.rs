@@ -39,7 +39,8 @@ async fn a_node_whose_state_differs_from_that_of_a_quorum_stops_and_says_so() {
     let ghost = Words(vec!["what no other node has".to_string()]);
     let odd = cluster.try_start_with(3, ghost).await.expect("the node starts");
     let sound = [cluster.start(1).await, cluster.start(2).await];
-    // 100 entries are enough for the first comparison of state hashes. Until then the diverged node may lead, and callers see its state.
+    // Node 3 started with a different state than the other nodes. After 100 entries, the nodes have compared their state hashes. Until that
+    // comparison, node 3 may be the leader, and callers may see its state.
     for n in 0..100 {
         bounded(sound[0].propose(format!("{n}"))).await.expect("two of three nodes are a quorum");
     }
@@ -174,7 +175,7 @@ async fn more_slow_reads_than_a_node_takes_are_refused_and_do_not_stop_it() {
             let node = node.clone();
             reads.push(tokio::spawn(async move { node.read(|words: &Words| words.0.len()).await }));
         }
-        // `cluster_status` uses the same inbox as reads, so when it returns, the loop has taken the reads that were queued before.
+        // Wait until the node has received the reads queued so far. A call to `cluster_status` does this, because it passes through the same queue.
         bounded(node.cluster_status(BOUND)).await;
     }
     let proposer = node.clone();
@@ -268,7 +269,7 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
         }
     });
     let name = entry_to_skip(&cause.await);
-    // Stop all nodes explicitly: after the leader's panic the others may not learn that the entry is committed, and keep running.
+    // Stop all nodes explicitly. After the leader panics, the other nodes may still be running, because they may not know that the entry is committed.
     for node in &nodes {
         bounded(node.stop()).await;
     }

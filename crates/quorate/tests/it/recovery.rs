@@ -18,17 +18,17 @@ use crate::cluster::{Cluster, Words, bounded};
 enum Step {
     /// The new folder is incomplete: the file NODE is missing.
     HalfWritten,
-    /// The new folder is complete, with its temporary name.
+    /// The recovery has written the complete data folder of the new cluster, under a temporary name.
     Written,
     /// One of the two surviving data folders has the file GIVEN-UP, which prevents a node from starting on that folder.
     MarkedOne,
     /// Both surviving data folders have the file GIVEN-UP, which prevents a node from starting on them.
     MarkedAll,
-    /// The new folder has its final name.
+    /// The recovery has renamed the data folder of the new cluster from its temporary name to its final name.
     Named,
 }
 
-/// Runs and stops a cluster of four. Returns copies of the folders of two nodes, which are not a quorum, and the settings.
+/// Runs a cluster of four nodes, then stops it. Returns copies of two data folders (too few for a quorum) and the cluster's settings.
 async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     let mut cluster = Cluster::new(4);
     let nodes = cluster.start_all().await;
@@ -122,8 +122,8 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         let first = recover(&old, &into, give_up).expect("no quorum is left");
         take_back(step, &old, &into, &beside);
 
-        // A recovery from a lost quorum creates a new cluster, and marks the data folders of the old cluster as given up. A node refuses to start on
-        // a marked folder. A further recovery refuses to create a different cluster from that folder.
+        // A recovery creates a new cluster, and marks the old data folders as given up. Once a folder is marked, a node refuses to start on it. A
+        // second recovery into another destination is refused too.
         let is_decided = step >= Step::MarkedOne;
         if is_decided {
             let refused =

@@ -7,8 +7,7 @@ use quorate::{Config, Node};
 
 use crate::cluster::{Cluster, Words, bounded, leader};
 
-/// Settings that take a snapshot after some ten kilobytes of log, with small pieces and the smallest possible
-/// segments.
+/// Configures the cluster to take a snapshot after about 16 KiB of log. Snapshots are sent in small pieces, and log segments are as small as possible.
 pub(crate) fn small(cluster: &mut Cluster) {
     cluster.config = Config {
         command_bytes_max: 1024,

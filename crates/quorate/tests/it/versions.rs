@@ -127,7 +127,7 @@ async fn an_older_binary_does_not_fetch_a_snapshot_that_is_too_new() {
     assert_eq!(left, 0, "nothing was fetched");
 }
 
-/// A release whose `restore` cannot read the snapshots of `Words`.
+/// Simulates an incompatible version of the test state machine `Words`: its `restore` method always fails.
 struct Changed;
 
 impl StateMachine for Changed {

@@ -1,4 +1,4 @@
-//! The applier: the order of entries, the answers to callers, and the state hash.
+//! Tests of the applier: the order of entries, the answers to callers, and the state hash.
 
 use std::io;
 

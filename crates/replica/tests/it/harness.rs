@@ -103,7 +103,7 @@ pub(crate) struct Node {
     /// The queued jobs of the applier, each with the simulated time at which it finishes.
     applies: VecDeque<(u64, Work)>,
     pub(crate) inputs: Vec<Input>,
-    /// The node has crashed and restarts at this time.
+    /// The simulated time at which the crashed node will restart. `None` while the node is running.
     down_until: Option<u64>,
 }
 
@@ -226,7 +226,8 @@ impl Cluster {
         self.nodes.iter().position(leads).expect("somebody leads by now")
     }
 
-    /// Runs `ms` milliseconds. In each, a proposal is sent with a chance of `load_percent`, and a read with half of that.
+    /// Simulates `ms` milliseconds. In each millisecond, a new proposal is sent with a probability of `load_percent` percent. A read is half as
+    /// likely as a new proposal.
     pub(crate) fn run(&mut self, ms: u64, load_percent: u64) {
         for _ in 0..ms {
             self.now_ms += 1;

@@ -35,10 +35,10 @@ fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
     assert!(!solo.replica.raft().is_behind() && solo.starts.is_empty());
 }
 
-/// A node runs on an older copy of its data folder, so a peer refuses its connection. The node marks itself as behind, and catches up with the
-/// leader. Then the peer refuses it again.
+/// A node runs on an older copy of its data folder, so its start number is too low and a peer refuses its connection. The node marks itself as
+/// behind, and catches up with the leader. The start number is still too low, so the peer refuses the node again.
 ///
-/// Now the node must raise its start number, so that the peer accepts it. If the node only marked itself as behind again, this cycle could repeat forever.
+/// Now the node must raise its start number. If the node only marked itself as behind again, this cycle could repeat forever.
 #[test]
 fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
     let mut solo = Solo::follower(|_| {});

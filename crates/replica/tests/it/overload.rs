@@ -57,8 +57,8 @@ fn a_leader_without_room_is_passed_on_to_callers_at_once() {
     assert_eq!(solo.outcomes(), [], "it may have room by now");
 }
 
-/// A proposal that was sent once may have been appended, so it is never answered as not accepted. It is sent again after growing pauses:
-/// otherwise the retries alone would keep the leader busy.
+/// After a proposal has been sent to the leader, it may be in the log. So the follower never reports it as not accepted, even if the leader answers
+/// `Overloaded`. The follower retries with growing pauses, so that the retries do not keep the leader overloaded.
 #[test]
 fn what_was_refused_for_want_of_room_is_sent_again_ever_more_rarely() {
     let mut solo = Solo::follower(|config| config.retry_pause_ticks = 10);

@@ -343,7 +343,7 @@ fn a_setting_of_zero_is_refused_by_name() {
     assert_eq!(ReplicaConfig::new(1, 1).validate(), Ok(()));
 }
 
-/// Assertions in `Callers` check that the retries of answered proposals do not pile up.
+/// When a proposal is answered, its scheduled retry must be removed. An assertion in `Callers` checks this.
 #[test]
 fn what_is_answered_leaves_nothing_behind() {
     let mut solo = Solo::follower(|config| config.forward_retry_ticks = 1_000_000);

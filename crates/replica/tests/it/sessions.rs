@@ -25,7 +25,7 @@ pub(crate) enum Ask {
     Open(u128),
     /// Adds an amount to the state machine's sum, as a request in a session. Fields: session, sequence, acknowledged sequence, amount.
     Add(u128, u64, u64, u64),
-    /// Adds an amount under a request key. Fields: key, amount.
+    /// Adds an amount to the state machine's sum, as a request with a key. Fields: key, amount.
     Key(&'static str, u64),
     /// A retry of a request with a key. Fields: key, amount, milliseconds since the first attempt.
     Again(&'static str, u64, u64),
@@ -299,8 +299,8 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(2, 2, 0, 1), Err(ProposeError::Forgotten)),
             (0, Add(2, 4, 0, 1), ok(5)),
-            // The next command again exceeds the byte limit of all sessions, so an old reply is evicted. The command's own reply must stay, although
-            // no session is larger than its session 3. The retry checks this.
+            // The next command again exceeds the byte limit of all sessions, so an old reply is evicted. The command is then repeated, to check that
+            // its own reply was kept.
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(2, 5, 4, 1), ok(8)),
@@ -328,13 +328,13 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // The key "d" is new, but is refused. It arrives at `start + KEY_DELAY_MS`, so it may have been sent as early as `start`. A key from
-                // that time ("a") was already evicted. So the cluster cannot rule out that "d" was also applied and evicted.
+                // The key "d" is new, but is refused: the cluster cannot tell it from a retry of an evicted key. The request may be up to
+                // `KEY_DELAY_MS` old, and the evicted key "a" is exactly that old.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // The newest evicted key is now "b", logged at `start + 10`. A request with an unknown key is accepted only if
-                // `log time - age - KEY_DELAY_MS` is later than that. The next two requests give `start + 10` (refused) and `start + 11` (accepted).
+                // An unknown key is accepted only if its first attempt was certainly sent after the newest evicted key ("b") was logged. The next two
+                // requests test this boundary: the first is refused, and the second, 1 ms later, is accepted.
                 (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
                 (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
                 (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),

@@ -30,7 +30,7 @@ fn reply(from: NodeId, ticket: Ticket, result: ClusterOutcome) -> Input {
     answer(from, ticket, ForwardAnswer::Cluster(result))
 }
 
-/// Node 1 of three, which leads term 1. Node 2 has acknowledged its log.
+/// Returns node 1 as the leader of a three-node cluster in term 1. Node 2 has acknowledged all of the leader's entries.
 fn leader_of_three() -> Solo {
     let mut solo = Solo::new(3, |config| config.proposal_timeout_ticks = 2_000);
     solo.turn(vec![Input::Campaign]);
@@ -82,8 +82,8 @@ fn a_request_without_an_answer_has_an_unknown_outcome_and_one_that_never_left_ha
     assert_eq!(alone.cluster_answers, [(Ticket(1), Err(ClusterError::NoLeader { leader: None }))]);
 }
 
-/// A node may know its leader before the connection to it is open. A request that finds the connection closed was not sent, so it is sent later,
-/// once.
+/// A node may know its leader before the connection to the leader is open. If a request could not be sent for that reason, the node sends it later.
+/// After the request has been sent, the node does not repeat it.
 #[test]
 fn a_request_that_never_left_is_sent_again() {
     let mut solo = Solo::follower(|_| {});
@@ -221,7 +221,7 @@ fn a_change_of_the_members_waits_its_turn() {
     );
 }
 
-/// A leader that loses the leadership during a change does not know its outcome.
+/// If a leader steps down during a membership change, it does not know whether the change succeeds.
 #[test]
 fn a_change_of_the_members_whose_leader_is_lost_has_an_unknown_outcome() {
     let mut solo = leader_of_three();

@@ -27,7 +27,7 @@ Grafana imports the dashboard from `deploy/dashboard.json`. `quorate why` names 
 A test makes this page. After a change of a metric or an alert run `QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --test it metrics`.
 ";
 
-/// The metrics in the answer of a node: the type and the description by name.
+/// Reads `/metrics` from a node. Returns a map from each metric's name to its type and description.
 async fn metrics() -> BTreeMap<String, (String, String)> {
     let cluster = Cluster::one().await;
     // A metric with labels appears only after its first sample, so send one request.

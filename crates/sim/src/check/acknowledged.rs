@@ -19,8 +19,8 @@ struct Heard {
     /// The term in which the leader received the acknowledgements.
     term: Term,
     now: Answers,
-    /// The follower's acknowledgements as they were before the leader's turn at `turn_us`. Heartbeats of that turn are checked
-    /// against this older value, because the leader may have built them before it processed the follower's response.
+    /// The follower's acknowledgements at the start of the leader's turn at `turn_us`. The leader may build a heartbeat before it processes the
+    /// responses of that turn. So the heartbeats of that turn are checked against this field.
     before: Answers,
     /// The time of the turn in which the leader received the last answer, in microseconds.
     turn_us: u64,
@@ -69,8 +69,8 @@ impl Acknowledged {
         {
             heard.now.is_sealed |= *seal != 0;
             if *loss != 0 {
-                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Forget them in `before` too, because this
-                // turn's heartbeats are checked against `before`.
+                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Also reset the copy from the start of this
+                // turn (`before`), because this turn's heartbeats are checked against that copy.
                 (heard.now.last, heard.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }
@@ -100,7 +100,8 @@ impl Acknowledged {
         Err(Violation::safety("a heartbeat names the last entry that the follower has acknowledged", what))
     }
 
-    /// The entry that the leader's heartbeat of `round` must report as acknowledged by the follower `to`; `None` if unknown.
+    /// A heartbeat tells a follower the last entry that this follower has acknowledged. Returns the expected entry for the heartbeat of `round` to
+    /// the follower `to`, or `None` if unknown.
     pub(super) fn named(&self, leader: NodeId, to: NodeId, term: Term, round: u64) -> Option<EntryId> {
         let heard = self.0.get(&leader)?.get(&to)?;
         let (newest, id) = heard.named;

@@ -28,7 +28,8 @@ struct Held {
 }
 
 impl Budgets {
-    /// Switches this check to the records of the other process, when two simulated processes run with the same id `node`.
+    /// Two simulated processes can share the id `node`. This struct keeps separate data for each process, and uses the data of one process at a time.
+    /// This call selects the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.led.exchange(node);
     }

@@ -52,8 +52,8 @@ impl Calm {
         if committed > self.committed || now_us < WARM_US || pause_us_max == u64::MAX {
             (self.committed, self.moved_us) = (committed, now_us);
         }
-        // The cluster may be without a leader only during a leadership transfer. `leaders` counts the leaders elected so far. A transfer request sets
-        // `leaders_max` to `leaders + 1`. So if the two numbers are equal, no transfer is pending.
+        // The cluster may be without a leader only during a leadership transfer. No transfer is pending if all allowed elections have already
+        // happened (`leaders == leaders_max`).
         let lost = leaders == self.leaders_max && !leads;
         if now_us >= WARM_US && (lost || leaders > self.leaders_max) {
             let what = format!(

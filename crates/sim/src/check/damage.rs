@@ -69,7 +69,7 @@ impl Damage {
                 let whole = entries.iter().all(|entry| !self.is_lost(entry.id));
                 ("no damaged entry is given to others", whole)
             }
-            // A pre-vote promises nothing, so it may be sent before the truncation of the damaged entries is durable.
+            // A node with damaged entries must not request votes. Pre-vote requests are allowed, because they promise nothing.
             Message::VoteRequest { .. } => ("a damaged node does not stand for election", false),
             Message::VoteResponse { .. }
             | Message::PreVoteRequest { .. }

@@ -10,7 +10,8 @@ use super::violation::Violation;
 pub(super) struct FullLeaders(ByNode<(Term, u64)>);
 
 impl FullLeaders {
-    /// Switches this check to the records of the other process, when two simulated processes run with the same id `node`.
+    /// Two simulated processes can share the id `node`. This struct keeps separate data for each process, and uses the data of one process at a time.
+    /// This call selects the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.0.exchange(node);
     }
@@ -31,7 +32,8 @@ impl FullLeaders {
         let before = self.0.get(&node).filter(|(before, _)| *before == term).map(|(_, passed)| *passed);
         let passed = before.map_or(0, |passed| passed + ticks);
         self.0.insert(node, (term, passed));
-        // A leadership transfer succeeds or times out within one election timeout, so two timeouts are enough to step down.
+        // A leader with a full disk tries to transfer its leadership, which takes at most one election timeout. The check allows twice that time for
+        // the leader to step down.
         if passed > 2 * timeout_ticks {
             return Err(Violation::safety(
                 "a leader whose disk is full gives way",

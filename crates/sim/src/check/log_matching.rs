@@ -196,8 +196,11 @@ impl Logs {
         self.promised(node).any(|(log, _)| self.durable(node).last() < log.last())
     }
 
-    /// Whether it is unsafe for `node` to vote for `candidate` in `term`. That is so if the node runs on an outdated copy of its
-    /// disk, and the copy lacks entries, a higher term, or a conflicting vote.
+    /// Whether it is unsafe for `node` to vote for `candidate` in `term`. The vote is unsafe if the node runs on an outdated copy of its disk and has
+    /// therefore forgotten any of these:
+    /// - Log entries.
+    /// - A term higher than `term`.
+    /// - A vote for another candidate in `term`.
     pub(super) fn has_forgotten(&self, node: NodeId, term: Term, candidate: NodeId) -> bool {
         let forbids = |HardState { term: newest, vote, .. }: HardState| {
             newest > term || newest == term && vote.is_some_and(|vote| vote != candidate)

@@ -27,7 +27,8 @@ pub struct Members {
 }
 
 impl Members {
-    /// Switches this check to the records of the other process, when two simulated processes run with the same id `node`.
+    /// Two simulated processes can share the id `node`. This struct keeps separate data for each process, and uses the data of one process at a time.
+    /// This call selects the other process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
     }
@@ -39,7 +40,7 @@ impl Members {
         self.logs.of(node).extend(memberships(log));
     }
 
-    /// Resets a node's memberships to those among the entries `covered`, after a snapshot install.
+    /// Rebuilds a node's list of memberships after the node installs a snapshot. `covered` holds the ids of the entries that the snapshot covers.
     pub(super) fn on_install(&mut self, node: NodeId, covered: &[EntryId]) {
         let known = |id: &EntryId| self.known.get(id).map(|membership| (*id, Arc::clone(membership)));
         self.logs.insert(node, covered.iter().filter_map(known).collect());

@@ -109,8 +109,8 @@ impl Checks {
         self.logs.on_older_copy(node);
     }
 
-    /// Switches the checks between two processes that both run as `node`. The checks keep separate data for each process, and use the data of one
-    /// process at a time.
+    /// Two simulated processes can share the id `node`. The checks keep separate data for each process, and use the data of one process at a time.
+    /// This call selects the other process.
     pub fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
         self.commits.exchange(node);
@@ -121,7 +121,7 @@ impl Checks {
         self.rounds.exchange(node);
     }
 
-    /// Tells the checks that one of two processes running as `node` has ended. The checks must already be switched to the surviving process (see `exchange`).
+    /// Records that one of two processes with the id `node` has ended. Before this call, the surviving process must be the selected one (see `exchange`).
     pub fn on_other_ended(&mut self, node: NodeId) {
         self.logs.on_other_ended(node);
     }
@@ -314,8 +314,8 @@ impl Checks {
         } else {
             matches!(envelope.message, Message::VoteResponse { granted: true, .. }).then_some(envelope.to)
         };
-        // A vote that was safe when the node decided on it stays safe. Checking it again now could raise a false alarm: while the vote waited for its
-        // sync, a second process with the same node id may have stored newer data, which the voter would seem to have lost.
+        // Skip a vote that was safe when the node decided on it. A second check could raise a false alarm: while the vote waited for its fsync,
+        // another process with the same node id may have stored newer data. The voter would then wrongly look outdated.
         let is_forgotten = |candidate| {
             !self.fair_votes.contains(&(envelope.from, envelope.term, candidate))
                 && self.has_forgotten(envelope.from, envelope.term, candidate)

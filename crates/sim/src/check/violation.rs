@@ -7,7 +7,7 @@ use quorate_core::types::{Index, NodeId, Term};
 /// A rule that did not hold.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Whether a safety or a liveness rule was broken.
+    /// The kind of the broken rule: safety or liveness.
     pub kind: ViolationKind,
     /// The name of the rule, in a few words.
     pub rule: &'static str,

@@ -17,7 +17,8 @@
 //! 2. *A request* is dead if the receiver will only refuse it, and the sender will ignore the refusal.
 //!    - The receiver refuses a request whose term is below the receiver's lowest term. It also refuses a vote request of its lowest term if it has
 //!      voted for another node in that term.
-//!    - The sender ignores the refusal if it is a follower whose lowest term is the final term. A leader with that lowest term ignores only refused votes.
+//!    - The sender ignores the refusal only if the sender's lowest term is the final term. In addition, the sender must now be a follower. For a vote
+//!      request, the sender may also be a leader.
 //!
 //! 3. *`TimeoutNow`* is dead if its term is below the receiver's lowest term. It is also dead if the receiver's lowest term is the final term,
 //!    because the receiver may start no further election.

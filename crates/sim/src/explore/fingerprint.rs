@@ -37,7 +37,7 @@ pub fn fingerprint(bytes: &[u8]) -> u64 {
     mix(hash, 0xe703_7ed1_a0b4_28db)
 }
 
-/// A fingerprint of a number.
+/// Returns a 64-bit hash of `number`.
 #[inline]
 pub fn scramble(number: u64) -> u64 {
     mix(number ^ 0x9e37_79b9_7f4a_7c15, 0xe703_7ed1_a0b4_28db)

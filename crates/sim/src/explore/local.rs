@@ -55,10 +55,10 @@ impl Local {
         Local { raft, behind: Vec::new(), disk, pending: Vec::new(), world }
     }
 
-    /// The node after an event.
+    /// Applies `event` to a copy of this node. Returns the changed copy and its output, such as the messages that it sent.
     ///
     /// # Errors
-    /// The panic message, when an assertion of the core fails.
+    /// The panic message, when an assertion of the Raft core fails.
     pub fn after(&self, event: &Event) -> Result<(Local, Output), String> {
         let happen = || {
             let mut local = self.clone();

@@ -13,7 +13,7 @@ use crate::explore::world::Wish;
 /// The cached results of all pairs of node state and event that were tried so far.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    /// For each node state: the codes of the tried events, each with the position of its result in `outcomes`.
+    /// For each node state, the events that were already tried. Each pair holds an event, encoded as a number, and the position of its result in `outcomes`.
     tried: Vec<Vec<(u32, u32)>>,
     outcomes: Vec<Outcome>,
 }

@@ -70,7 +70,7 @@ pub struct State {
     pub committed: u16,
     /// The leader of each term, from term 1 on; 0 if there was none.
     pub leaders: Vec<u8>,
-    /// How often each kind of action may still happen.
+    /// How many more times each kind of action may happen.
     pub left: Budgets,
     /// A hash of this state: the sum of the hashes of the values in all other fields.
     pub sum: u64,

@@ -79,7 +79,7 @@ pub(super) struct Ambush {
     traps: Vec<Trap>,
     /// The duration of a voter's lease promise (not to vote for another node), in microseconds on the voter's clock.
     promise_us: u64,
-    /// When the leader is cut off.
+    /// The time at which this fault isolates the leader, in microseconds.
     cut_us: u64,
     is_cut: bool,
     /// The earliest time at which this fault makes another node start an election, in microseconds.

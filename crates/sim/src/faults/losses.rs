@@ -59,8 +59,8 @@ impl Faults {
             let rot = *self.rng.pick(&ROTS).expect("there are ways");
             let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
             let Some(name) = rot.strike(&changed, id, &mut self.rng) else { continue };
-            // Damage to a sector may hit other entries too, or look like an incomplete last write. So open a damaged copy of the
-            // disk first, and apply the damage only if the log can still identify all lost entries.
+            // Damage to a sector may hit other entries too, or look like an incomplete last write. So try the damage on a copy of the disk first.
+            // Damage the real disk only if the log on the copy can still identify all lost entries.
             let Some(after) = look(scene, member, &changed) else { continue };
             let is_told = after.last == found.last
                 && after.hard_state == found.hard_state

@@ -166,7 +166,6 @@ impl Cluster {
         self.restart(node)
     }
 
-    /// All nodes.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
         self.nodes.keys().copied().collect()
     }
@@ -387,7 +386,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// From now on a node's disk writes and syncs only on explicit commands of the script.
+    /// Stalls a node's disk. From now on, the node writes or syncs data only when the test script tells it to.
     pub(super) fn stall(&mut self, id: NodeId) -> Result<(), String> {
         self.node(id)?.stalled = true;
         Ok(())

@@ -145,7 +145,7 @@ pub fn kind(message: &Message) -> &'static str {
     }
 }
 
-/// A message in one line.
+/// Formats a message as one line of text: sender, receiver, term, kind and fields.
 pub fn describe(envelope: &Envelope) -> String {
     let Envelope { from, to, term, message } = envelope;
     let line = format!("{from} -> {to} {term} {} {}", kind(message), details(message, describe_entries));

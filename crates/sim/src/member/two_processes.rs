@@ -62,7 +62,7 @@ impl Member {
         self.start(scene)
     }
 
-    /// Returns the process that `life` identifies, if that process is running. A node can run as two processes, so the result is `self` or `self.older`.
+    /// Returns the running process with the id `life`, if any. A simulated fault can start a node twice, so this checks both `self` and `self.older`.
     pub(crate) fn process(&mut self, life: Life) -> Option<&mut Member> {
         if self.lives(life) {
             return Some(self);
@@ -77,7 +77,7 @@ impl Member {
         scene.doubles.is_linked(life, peer).then_some(older)
     }
 
-    /// The process with which `peer` is connected.
+    /// Returns this node's process that is connected to `peer`. That is `self`, or possibly `self.older` if a fault has started the node twice.
     pub(crate) fn linked_with(&mut self, scene: &Scene, peer: NodeId) -> &mut Member {
         if self.older_for(scene, peer).is_some() {
             return self.older.as_mut().expect("it was there just now");
@@ -85,8 +85,8 @@ impl Member {
         self
     }
 
-    /// Called when `peer` accepts a connection from this node. If two processes run with this node's id, only one of them can be connected to `peer`.
-    /// The process identified by `life` gets the connection. If the other process had the connection, it tries to reconnect.
+    /// Called when `peer` accepts a connection from the process `life`. If another process of the same node was connected to `peer`, that process
+    /// loses its connection and tries to reconnect.
     pub(crate) fn on_accepted(&self, scene: &mut Scene, life: Life, peer: NodeId) {
         let Some(links) = scene.doubles.0.get_mut(&self.node) else { return };
         let is_newer = life.number >= links.newer_from;

@@ -155,7 +155,7 @@ fn filled() -> SimDisk {
     persist(&mut log, 2, &[entry(3)]).expect("the disk is sound");
     drop(log);
     disk.crash_losing_all();
-    // The scenarios damage the first segment to test recovery at the end of the log, so the first segment must also be the last.
+    // The scenarios want to damage the last batch of the log, and they look for it only in the first segment.
     assert!(disk.contents(SECOND_SEGMENT).is_none(), "all of it stands in the first segment");
     disk
 }

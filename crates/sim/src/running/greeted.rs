@@ -65,11 +65,10 @@ impl Greeted {
         Err(Violation::safety("a node notices that it lacks what a leader has counted", what))
     }
 
-    /// Called when a node is about to store a vote that is unsafe, because the node runs on an older copy of its disk. Returns true if the node could
-    /// not know that its disk is outdated. Returns false if the node has already marked itself as behind.
+    /// Returns whether a node could not know that it runs on an older copy of its disk. Called just before such a node stores an unsafe vote.
     ///
     /// # Errors
-    /// When the node votes although a peer has warned it about its outdated disk, or when it votes without waiting for its peers after its start.
+    /// When the node breaks a voting rule: it ignores a peer's warning about the outdated disk, or it does not wait for its peers after it starts.
     pub(super) fn is_unaware(
         &self,
         scene: &Scene,
@@ -80,9 +79,10 @@ impl Greeted {
             return Ok(false);
         }
         let what = || format!("{} votes for {candidate} in {term}: {}", raft.node(), raft.status());
-        // After a peer has warned the node that its disk is outdated, the node must not vote until it has recovered its lost entries. Even then it
-        // may vote twice in one term, because it cannot recover a lost vote for a term above the current leader's term. This check tolerates that
-        // case.
+        // After a peer has warned the node that its disk is outdated, the node must not vote until it has recovered its lost entries.
+        //
+        // After that recovery, this check tolerates a second vote in the same term. The node cannot always avoid it: the lost first vote might be
+        // from a term that the current leader has not reached.
         let has_caught_up = self.has_reacted && !scene.checks.is_older_copy(raft.node());
         if self.is_told && !has_caught_up {
             let rule = "a node that holds less than it acknowledged does not vote";

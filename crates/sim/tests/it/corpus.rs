@@ -9,7 +9,8 @@ use quorate_sim::trace::TraceMode;
 
 const STORY: &str = "story:\nA node forgot its vote when it lost its power,\nbecause the vote was never written. It is written now.\n";
 
-/// Parses a corpus file. `expected` is the description of its bug, or a part of the error message.
+/// Parses `text` as the file of a saved regression run, and checks the result. `expected` holds the bug description in that file (`Ok`), or a part of
+/// the error message (`Err`).
 fn check(text: &str, expected: Result<&str, &str>) {
     let page = Page::parse(Path::new("corpus/seed-7.txt"), text);
     let read = page.and_then(|page| page.lacks().map_or(Ok(page.story), Err));

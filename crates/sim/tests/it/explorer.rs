@@ -245,7 +245,7 @@ mod planted {
         check(Bug::OwnEntriesCountedUnsynced, staying(bounds(3, 1, 0, 0)), "durable on a quorum");
     }
 
-    /// The explorer finds planted bugs in membership changes (including T1 of `docs/known-bugs.md`), and a bug that installs an outdated snapshot.
+    /// The model checker finds planted bugs in membership changes, and a planted bug that installs an outdated snapshot. Known bug T1 (`docs/known-bugs.md`).
     #[test]
     fn a_planted_bug_of_members_or_snapshots_is_found() {
         let in_force = "durable on a quorum of the members in force";

@@ -32,8 +32,7 @@ fn answers() -> [Answer; 3] {
     ]
 }
 
-/// The purpose of a connection is an optional field: without it the connection is for messages, and a node that does
-/// not know the field skips it.
+/// The `lane` field of a `Hello` is optional, and defaults to `Lane::Messages`. A node that does not know the field skips it.
 #[test]
 fn a_bulk_connection_says_so_in_an_optional_field() {
     let bulk = Hello { lane: Lane::Bulk, ..hello() };

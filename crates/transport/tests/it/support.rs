@@ -167,7 +167,7 @@ impl Node {
         (inbound.from, inbound.frames)
     }
 
-    /// The number of waiting events.
+    /// The number of unread events in the node's inbox.
     pub(crate) fn waiting_len(&self) -> usize {
         self.inbox.len()
     }

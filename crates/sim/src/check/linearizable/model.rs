@@ -10,7 +10,7 @@ pub enum State {
     Number(u64),
     /// A list: its length and the hash of its values.
     List(u64, Fingerprint),
-    /// An instance, if it was created.
+    /// An instance of a declared machine: its state and revision, or `None` if the instance does not exist yet.
     Instance(Option<Standing>),
 }
 

@@ -1,7 +1,8 @@
 // A client of a Quorate cluster. It has no dependencies and needs no build step. The types are in quorate.d.ts.
 //
-// The client retries a call on other nodes until it gets an answer or the call times out. Each write has an idempotency key, so the cluster applies a
-// repeated write only once. If the state machine rejects a write, the client returns the rejection and does not throw.
+// The client retries a call on other nodes until it gets an answer or the call times out. Each write to an instance has an idempotency key, so the
+// cluster applies a repeated write only once. If the state machine rejects a write, the client returns the rejection and does not throw. The
+// exception is `take`, which throws on a rejection.
 
 /** A call that has no result. `fate` says whether it was applied: not_accepted, unknown or applied. `faults` has the mistakes in a definition. */
 export class QuorateError extends Error {

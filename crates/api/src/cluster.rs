@@ -222,7 +222,7 @@ pub struct SettingValue {
 pub struct Health {
     /// Whether all checks passed, apart from the checks in `?exclude=`.
     pub ok: bool,
-    /// The result of each health check that `/livez` or `/readyz` ran. Present only if the request has `?verbose`.
+    /// The result of each health check of `/livez` or `/readyz`, apart from the checks in `?exclude=`. Present only if the request has `?verbose`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<HealthCheck>,
 }

@@ -24,7 +24,7 @@ pub struct Problem {
     /// The position of the error in the request body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
-    /// All validation errors in a machine definition that the server refused.
+    /// The validation errors in a machine definition that the server refused. After 100 errors, one last item says how many more there are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
     /// The failed checks of `/livez` or `/readyz`.
@@ -89,7 +89,7 @@ pub enum ProblemCode {
     UnknownHost,
     /// The route does not read bodies of this media type.
     UnsupportedMediaType,
-    /// The machine definition is invalid. The error response lists all faults of the definition.
+    /// The machine definition is invalid. The error response lists up to 100 faults of the definition.
     InvalidDefinition,
     /// The node is overloaded, and one of its queues is full: retry later.
     Overloaded,

@@ -30,7 +30,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SWEEP: [usize; 5] = [1, 10, 100, 1000, 4000];
 /// How often each measurement is repeated. The median is reported.
 const ROUNDS: u32 = 3;
-/// The maximum duration, in seconds, of one run of the baseline benchmark (replication without consensus).
+/// The maximum duration, in seconds, of one run of the baseline benchmark (replication without consensus) when it runs for comparison with another benchmark.
 const FLOOR_SECONDS_MAX: f64 = 1.0;
 
 #[derive(Parser)]

@@ -40,7 +40,7 @@ impl SlowLink {
         &self.address
     }
 
-    /// Sets the bandwidth limit of the link in bytes per second; 0 means unlimited.
+    /// Sets the bandwidth limit in bytes per second; 0 means unlimited. The limit applies only to data sent to the node behind the proxy.
     pub(crate) fn limit(&self, bytes_per_s: u64) {
         self.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
     }

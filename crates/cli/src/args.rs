@@ -232,7 +232,7 @@ pub(crate) enum Command {
         /// The first revision [default: the oldest]
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// Show at most this many records of the instance's history
+        /// Stop after this many records of the instance's history; the remaining records of the last revision are still shown
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
         /// Check the signature of each record, and fail if one is invalid

@@ -67,10 +67,10 @@ impl Raft {
         }
     }
 
-    /// Handles a refused connection: the peer remembers a different data folder for this node's id, or has removed this node.
+    /// Handles a refused connection: the peer remembers a different data folder for this node's id, or does not know this node as a member.
     ///
-    /// If this node's log holds only the bootstrap entry, the node's data was deleted. The node then marks itself as behind and does not vote.
-    /// Without this rule, several empty nodes could elect a leader and start a second, empty cluster.
+    /// If this node's log holds only the bootstrap entry, the node assumes that its data was deleted. The node then marks itself as behind and does
+    /// not vote. Without this rule, several empty nodes could elect a leader and start a second, empty cluster.
     pub(crate) fn on_disowned(&mut self) {
         if self.log.last == EntryId::new(0, 1) {
             self.on_older_copy();

@@ -45,8 +45,8 @@ impl Raft {
         self.log.uncommitted_bytes()
     }
 
-    /// The largest number of entry bytes in flight (sent but not acknowledged) to any one peer. Limited by `inflight_bytes_max`. 0 if this node is
-    /// not the leader.
+    /// The largest number of entry bytes in flight (sent but not acknowledged) to any one peer. It exceeds `inflight_bytes_max` by at most one
+    /// message. 0 if this node is not the leader.
     pub fn inflight_bytes(&self) -> usize {
         let RoleState::Leader(leader) = &self.role else { return 0 };
         leader.peers.values().map(|peer| peer.inflight().1).max().unwrap_or(0)
@@ -142,8 +142,8 @@ impl Raft {
         // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its heartbeats
         // would still prevent a new election. So the leader steps down if the other nodes form a quorum without it.
         //
-        // Watching disk writes is not enough. If a disk read of unapplied entries hangs, the leader refuses all proposals and therefore starts no new
-        // writes. So pending disk reads are watched too.
+        // Watching disk writes is not enough. If a disk read of unapplied entries hangs, these entries pile up in memory until the leader refuses all
+        // proposals. Then it starts no new writes. So pending disk reads are watched too.
         let reads = self.reading_back || leader.peers.values().any(|peer| peer.fetching.is_some());
         let owes = !leader.peers.is_empty() && (self.log.writes_under_way() > 0 || reads);
         leader.disk_silent_ticks = if owes { leader.disk_silent_ticks.saturating_add(elapsed) } else { 0 };

@@ -160,5 +160,5 @@ impl Raft {
     }
 }
 
-/// The reason that a node reports when it gives up the leadership or its candidacy because its disk is full.
+/// The reason that a leader reports when it gives up the leadership because its disk is full.
 pub(crate) const DISK_FULL: &str = "its disk is full";

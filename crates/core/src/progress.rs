@@ -80,8 +80,8 @@ pub(crate) enum Sending {
         /// Whether the next probe carries no entries. Set after a message may have been lost, to avoid resending entries over a bad link.
         bare: bool,
     },
-    /// The peer's log matches the leader's log before the index `next`. The leader sends entries without waiting for answers, up to a limit on the
-    /// number and the bytes of unanswered messages.
+    /// The leader knows where the peer's log matches its own. It sends entries without waiting for answers, up to a limit on the number and the bytes
+    /// of unanswered messages.
     Replicate {
         /// The last index and the bytes of each unanswered message. Invariant: indices rise strictly.
         inflight: VecDeque<(Index, usize)>,

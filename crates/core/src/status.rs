@@ -66,8 +66,8 @@ pub struct Status {
     pub damaged_len: u64,
     /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing until a peer has sent a snapshot.
     pub state_lost: bool,
-    /// Whether the node's data folder is an older copy. Such a node neither votes nor counts in quorums. This flag stays true until the node has
-    /// caught up and has cleared the flag on disk.
+    /// Whether the node's data folder is an older copy. Such a node does not count in quorums. It does not vote, except for the other voter in a
+    /// cluster of two voters. This flag stays true until the node has caught up and has cleared the flag on disk.
     pub behind: bool,
     /// The leader's view of each peer, ordered by id. Empty unless this node leads.
     pub peers: Vec<PeerStatus>,
@@ -111,7 +111,7 @@ pub enum PeerState {
 }
 
 impl fmt::Display for Status {
-    /// Formats the status as one line, for scripted tests, simulator traces and `quorate status`.
+    /// Formats the status as one line, for scripted tests and simulator traces.
     ///
     /// Example: `n3 t2 follower  last 2:3 commit 3  of n2`. Node 3 is in term 2 and follows node 2. Its last entry has term 2 and index 3, and its
     /// commit index is 3.

@@ -6,8 +6,8 @@ use quorate_core::types::{EntryId, Index, Term};
 
 use crate::segment::Position;
 
-/// An in-memory lookup table that finds the term and the file position of a log entry. It grows by 40 bytes for each truncation and for each 16 KiB
-/// of log (2.5 MiB per GiB).
+/// An in-memory lookup table that finds the term and the file position of a log entry. It grows by 32 bytes for each truncation and for each 16 KiB
+/// of log (2 MiB per GiB).
 #[derive(Clone, Debug)]
 pub(crate) struct LogIndex {
     /// Ranges of entries with their file positions. Invariant: consecutive from `base.index + 1` to `last.index`, none empty.

@@ -95,7 +95,8 @@ impl<D: Disk> Log<D> {
     /// returned state is durable.
     ///
     /// # Errors
-    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If `options.opens_damaged` is false, any damage causes this error.
+    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If `options.opens_damaged` is false, any damage to a
+    ///   segment or to the newest snapshot causes this error.
     /// - [`LogError::OtherCluster`], [`LogError::NewerFormat`] or [`LogError::LevelTooNew`] if the files belong to another cluster or need a newer
     ///   binary. Nothing on the disk was changed.
     /// - [`LogError::Io`] if a disk operation fails.
@@ -148,7 +149,7 @@ impl<D: Disk> Log<D> {
     /// # Panics
     /// - If the `number` of an item is not higher than that of the previous item.
     /// - If the entries are not consecutive, or leave a gap after the end of the log.
-    /// - If a term decreases.
+    /// - If an entry has a lower term than the entry before it.
     /// - If the batch does not fit into a segment of 1 GiB.
     pub fn write(&mut self, contents: &[Content<'_>]) -> Result<(), LogError> {
         self.check_healthy()?;

@@ -268,7 +268,7 @@ impl Replay {
                     return Ok(SegmentEnd { at, sealed: true, cut: Vec::new() });
                 }
                 // A segment gets its seal (end marker) only after the next segment is created. A crash between these two steps leaves the segment
-                // without a seal, so a missing seal is not damage. See case D6 in `docs/log-format.md`.
+                // without a seal. So a missing seal is damage only if the next segment is in use; see case D10 in `docs/log-format.md`.
                 Scanned::BrokenBatch(broken)
                     if !is_last && broken.case == Case::NoStart && is_zero(&segment.bytes[at..]) =>
                 {
@@ -306,7 +306,7 @@ impl Replay {
     ///
     /// - The option `damage_kept` is off, so the log must have no damage.
     /// - The log was not closed cleanly at `at`.
-    /// - One of the sectors begins a batch.
+    /// - One of the sectors holds the start record or the footer of a batch.
     fn behind_the_end(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
         let here = Position { segment: segment.segment, offset: at as u64 };
         if !self.expected.damage_kept || self.expected.closed.is_none_or(|closed| closed.end != here) {

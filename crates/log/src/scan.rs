@@ -78,11 +78,12 @@ pub(crate) enum Case {
     NoFooter,
     /// The batch has more all-zero sectors between its start record and its footer than the footer declares. This is case T3 in `docs/log-format.md`.
     RecordsLost,
-    /// The first sector of the batch contains data, but no valid start record. This is case D1 in `docs/log-format.md`.
+    /// The first sector of the batch contains data, but no valid start record. This is case D1 in `docs/log-format.md`, or R2 if a footer names the batch.
     StartBroken,
-    /// The sector where the footer belongs contains data, but that data is not the footer of this batch. This is case D2 in `docs/log-format.md`.
+    /// The sector where the footer belongs contains data, but that data is not the footer of this batch. This is case D2 in `docs/log-format.md`, or
+    /// R3 if all records are intact.
     FooterBroken,
-    /// The footer is intact and no sector is missing, but the records do not match the footer (case D3 in docs/log-format.md).
+    /// The footer is intact and no sector is missing, but the records do not match the footer (case R1 in docs/log-format.md).
     RecordsBroken,
 }
 

@@ -9,7 +9,7 @@
 //!  └────────────────────┴────────┴─────────┴───────┴────────┴─────────┴───────┴─ ─ ─
 //!  header fields, with their sizes in bytes:
 //!    magic (8), version (4), group (4), cluster id (16), header length (4), piece length (4),
-//!    length of the state machine's data (8), CRC-32C over the checksums of all pieces (4),
+//!    length of the state machine's data (8), CRC-32C over the lengths and checksums of all pieces (4),
 //!    length of the metadata (4), metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
 //! ```
 //!

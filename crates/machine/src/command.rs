@@ -128,8 +128,8 @@ pub struct Proposal {
 pub enum Wish {
     /// The name of the proposed event.
     Event(String),
-    /// The name of a target state. The instance gets an event that leads from its current state to the target state. If several events do, the event
-    /// whose name sorts first is used.
+    /// The name of a target state. The instance gets an event that leads from its current state to the target state. If several events do, they are
+    /// tried in the order of their names, and the first one that succeeds is used.
     State(String),
     /// A target state that is set even if no transition leads there. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Force(String),

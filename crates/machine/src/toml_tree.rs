@@ -53,7 +53,7 @@ impl Reader<'_> {
 
     fn item(&mut self, spanned: Spanned<DeValue<'_>>, depth: usize, key_span: Span) -> Item {
         let span = match span_of(&spanned) {
-            // The TOML parser gives no source position for a table that a dotted key creates, such as `a` in `a.b = 1`. Use the position of the key instead.
+            // If the TOML parser gives no source position for a value, use the position of its key instead.
             Span { start: 0, end: 0 } => key_span,
             span => span,
         };

@@ -38,7 +38,7 @@ pub struct Config {
     pub turn_len_max: usize,
     /// The largest command in bytes.
     pub command_bytes_max: usize,
-    /// The limit on the total size of the commands that wait for an answer on this node, in bytes.
+    /// The limit on the total size of the commands that wait for an answer on this node, in bytes. Commands that peers have forwarded do not count.
     pub pending_bytes_max: usize,
     /// The most bytes of uncommitted entries that a leader holds.
     pub uncommitted_bytes_max: usize,

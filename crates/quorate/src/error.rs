@@ -120,7 +120,8 @@ pub(crate) fn not_restored(last: EntryId, error: &io::Error) -> LogError {
     if error.kind() == io::ErrorKind::Unsupported {
         return LogError::StateUnreadable { file, what: error.to_string() };
     }
-    // An error of the operating system or of the log means that the file could not be read. Any other error comes from `StateMachine::restore`.
+    // An error of the operating system or of the log means that the file could not be read. Any other error means that the content was refused,
+    // usually by `StateMachine::restore`.
     if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
         return LogError::Corrupt { file, offset: 0, what: format!("the state cannot be read: {error}") };
     }

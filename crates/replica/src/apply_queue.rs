@@ -9,7 +9,8 @@ use crate::config::ReplicaConfig;
 /// Tracks the progress of the applier. `through` is the last log index that may be applied, `handed` the last one given to the applier, and `applied`
 /// the last one finished: `applied <= handed <= through`.
 ///
-/// Invariant: batches of entries never overlap, and leave a gap only where a snapshot replaces entries. At most `apply_inflight_max` batches are in flight.
+/// Invariant: batches of entries never overlap, and leave a gap only where a snapshot replaces entries. At most `apply_inflight_max` batches of
+/// entries are in flight; the restore of a snapshot may come on top of these.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
     /// Entries up to this index may be applied.

@@ -34,8 +34,8 @@ pub struct ReplicaConfig {
     pub reply_bytes_max: usize,
     /// The maximum number of proposals from peers that may wait for an answer at this leader. Further proposals are refused as `Overloaded`.
     pub forwarded_len_max: usize,
-    /// The maximum number of unanswered reads. Reads of local callers and read requests of peers are counted separately. Further reads are refused as
-    /// `Overloaded`.
+    /// The maximum number of unanswered reads. Reads of local callers and read requests of peers are counted separately. Further local reads are
+    /// refused as `Overloaded`; a peer gets `NotLeader` and retries.
     pub reads_len_max: usize,
     /// The largest batch for the applier, in bytes. A batch holds at least one entry.
     pub apply_batch_bytes_max: usize,

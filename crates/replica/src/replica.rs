@@ -42,7 +42,7 @@ pub struct Replica {
     pub(crate) now: Now,
     /// Ticks since the start.
     pub(crate) tick: u64,
-    /// The most recently allocated request number. Each proposal, read and operator request gets its own.
+    /// The most recently allocated request number. Each proposal and each operator request gets its own. Reads that ask for a read index together share one.
     number: u64,
     /// The state of the random number generator for pauses between retries. Safety does not depend on it.
     jitter: u64,

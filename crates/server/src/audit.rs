@@ -1,4 +1,5 @@
-//! The audit log (log target `audit`). It records denied requests, and requests that need the `definer` or `operator` role. Each request gets at most one line.
+//! The audit log (log target `audit`). It records denied requests, and requests that need the `definer` or `operator` role. This module records each
+//! request at most once. Some handlers, such as that of a forced deletion, write a line of their own.
 //!
 //! A client without rights can send any number of requests, so the number of lines is limited. Denied and allowed requests have separate limits, so
 //! that a flood of denials does not hide a change.

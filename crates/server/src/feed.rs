@@ -178,7 +178,8 @@ impl App {
     }
 }
 
-/// A command that changes nothing: a delivery report for version 0 of a webhook's settings. Versions start at 1, so the report is ignored.
+/// A command that changes nothing: a delivery report for version 0 of a webhook's settings. A real version is a log index and is never 0, so the
+/// report is ignored.
 fn command_without_effect() -> Command {
     let change = HookChange::Report { generation: 0, place: Place::default(), error: None };
     Command::Hook { name: "none".to_owned(), change }

@@ -91,7 +91,7 @@ fn first_operator(call: &Call) -> String {
 }
 
 /// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes. `operates` is true if the principal has the
-/// `operator` role after the change.
+/// `operator` role after the change. It is also true for a change of a key, which leaves the roles unchanged.
 async fn submit(
     app: &App,
     call: &Call,

@@ -100,7 +100,10 @@ async function read(body, position, take, most) {
   }
 }
 
-/** True if the URL has the query `?dev`, which `quorate dev` adds. In this mode the user has all permissions and can kill and start nodes. */
+/**
+ * True if the URL has the query `?dev`, which `quorate dev` adds. In this mode the page assumes that the user has all permissions, and shows buttons
+ * that kill and start nodes.
+ */
 export const dev = location.search === "?dev";
 
 let roles = dev ? ["operator"] : [];

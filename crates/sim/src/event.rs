@@ -142,7 +142,7 @@ pub struct Fetch {
     pub from: Index,
     /// The highest index to read.
     pub through: Index,
-    /// The maximum total size of the entries to read, in bytes.
+    /// The maximum total size of the entries to read, in bytes. The first entry is read even if it is larger.
     pub bytes_max: usize,
 }
 

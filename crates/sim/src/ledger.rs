@@ -266,7 +266,7 @@ fn client(source: &mut dyn io::Read) -> io::Result<u32> {
 
 impl Append {
     /// Describes this append for the trace, for example `append c1:4`. If the append also carries a command for a declared machine, the text includes
-    /// that command.
+    /// that command if it is a creation, a proposal or a command for the test machine `jobs`.
     pub fn in_words(&self) -> String {
         let value = match self.client {
             SHARED => format!("append c{}:{} to the shared list", self.value >> 32, self.value & 0xffff_ffff),
@@ -287,8 +287,8 @@ impl Append {
 }
 
 impl Appended {
-    /// Formats this reply for the trace. The text shows the log entry, the position of the appended value in its list, and the result from the
-    /// declared machine, if any.
+    /// Formats this reply for the trace. The text shows the log entry and the position of the appended value in its list. It also shows the result
+    /// from the declared machine, if that result is a creation, a transition or a rejection.
     pub fn in_words(&self) -> String {
         let place = format!("entry {}, place {}", self.entry, self.position);
         if let Some(Reply::Created(created)) = &self.reply {

@@ -55,8 +55,8 @@ pub struct Member {
     paused_until_us: u64,
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
-    /// Whether the node's current disk may have faked a sync or returned wrong bytes. Unlike `Store::Lied`, this flag is also set for a disk that was
-    /// wiped earlier.
+    /// Whether the node's current disk may have faked a sync or returned wrong bytes. Unlike `Store::Lied`, this flag is also set if that fault
+    /// happens after the disk was wiped.
     disk_lied: bool,
     /// Whether the node is shut down permanently.
     retired: bool,

@@ -424,8 +424,8 @@ impl Faults {
         self
     }
 
-    /// Enables membership changes in most runs, and extra disk damage in the other runs. The extra damage is needed for test coverage: in a run with
-    /// membership changes, the simulator stops damaging disks at the first change.
+    /// Enables membership changes in most runs. The other runs get extra disk damage, or often replace a disk with an older copy. These extra faults
+    /// are needed for test coverage: in a run with membership changes, the simulator stops damaging disks at the first change.
     fn with_members_or_damage(mut self, rng: &mut Rng) -> Faults {
         let mut changes = false;
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
@@ -464,7 +464,7 @@ const CALM_PER_MILLE: u64 = 100;
 const CALM_SYNC_US: u64 = 3_000;
 
 /// Some runs with `Profile::calm` (follower outages are the only fault) have high load. In those runs, `BUSY_PAUSE_US` is the mean pause of a client,
-/// and `BUSY_US` is the length of the run. Both are in microseconds.
+/// and `BUSY_US` is the length of the fault phase. Both are in microseconds.
 const BUSY_PAUSE_US: u64 = 500;
 const BUSY_US: u64 = 12 * SECOND_US;
 
@@ -497,7 +497,7 @@ const TURN_DELAY_US_LONG: u64 = 2_000;
 /// The default number of entries after which a snapshot is due. It is so high that only the limit in bytes triggers snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1_000_000;
 
-/// The client timeout in the runs that test early retries, in microseconds. Other runs use one second.
+/// The client timeout in the runs that test early retries, in microseconds. Most other runs use one second.
 const TIMEOUT_US_SHORT: u64 = 20_000;
 
 /// The sizes of a segment: from the smallest that a log accepts to a size that few runs fill.

@@ -1,7 +1,8 @@
 //! Records the calls and answers of all clients as a history for the linearizability check. That check does not use log indices.
 //!
 //! A simulated client appends values to a list in the state machine. The same request may also carry a command for an instance of a declared machine.
-//! Such a request is recorded as two operations: one on the list and one on the instance.
+//! Such a request is recorded as two operations: one on the list and one on the instance. Job commands are not recorded, because `check/jobs.rs`
+//! checks them.
 
 use std::collections::BTreeMap;
 

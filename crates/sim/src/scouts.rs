@@ -29,7 +29,7 @@ pub(crate) struct Scouts {
 }
 
 impl Scouts {
-    /// Forgets the test reads and writes that were sent during earlier faults. Called when a new fault begins.
+    /// Forgets the test reads and writes that were sent during earlier faults. Called when the fault `Ambush` isolates the leader.
     pub(crate) fn begin(&mut self) {
         self.floors.clear();
         self.before = self.asked;
@@ -75,7 +75,7 @@ impl Scouts {
     /// Handles the response to a test read or write that the simulator sent during a fault.
     ///
     /// # Errors
-    /// If a read returned stale state, which violates linearizability.
+    /// If a read returned stale state, which violates linearizability, or if the reply to a write does not decode.
     pub(crate) fn on_response(&mut self, scene: &mut Scene, response: Response) -> Result<(), Violation> {
         let operation = response.request.operation;
         match response.kind {

@@ -1,4 +1,4 @@
-//! The settings of a simulated node. Most are the production defaults. The others are fixed for the simulator, or chosen at random for each run (see
+//! The settings of a simulated node. Some are the production defaults. The others are fixed for the simulator, or chosen at random for each run (see
 //! `Profile`).
 
 use quorate_core::config::Config;

@@ -101,7 +101,8 @@ fn without_numbers_of_json(word: &str) -> String {
 }
 
 /// Runs the example commands of a documentation page, with `dir` as the working directory. Compares their output with the output shown on the page. A
-/// command must fail if and only if the page shows an error for it.
+/// command must fail if and only if the page shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on the page
+/// instead.
 fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
     let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
     let folder = program.parent().expect("the program lies in a folder").to_string_lossy();

@@ -104,7 +104,7 @@ fn one_copy_that_is_put_back_ends_the_unavailability() {
     assert!(serves(&mut cluster, 400));
 }
 
-/// A node with a damaged log entry still knows the term and index of that entry. It can therefore vote by the usual rule (Figure 3.2): it refuses a
+/// A node with a damaged log entry still knows the term and index of that entry. It can therefore vote by the usual rule (thesis 3.6.1): it refuses a
 /// candidate whose log is less up to date.
 #[test]
 fn a_damaged_node_votes_by_the_ids_of_its_log_and_never_stands() {

@@ -90,7 +90,7 @@ fn s3_6_1_nothing_is_cut_for_what_a_candidate_is_given() {
     assert_eq!(cluster.terms(1), [0, 1], "its own entry stays");
 }
 
-/// A donation that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore donations. Known bug R18.
+/// A donation that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore donations.
 #[test]
 fn s3_5_entries_that_do_not_follow_the_log_are_not_taken() {
     let entry = |term, index| Entry {

@@ -283,7 +283,7 @@ fn s9_6_a_node_of_a_higher_term_and_a_leader_find_together() {
     assert!(cluster.numbers().into_iter().all(|number| cluster.raft(number).leader() == Some(id(leader))));
 }
 
-/// A granted pre-vote that arrives late does not start a second election. Known bug R03 (openraft #1839).
+/// A granted pre-vote that arrives late does not start a second election. Known bug R03 (openraft 511f33c).
 #[test]
 fn s9_6_a_pre_vote_that_comes_late_is_void() {
     let mut cluster = Cluster::new(3);

@@ -132,7 +132,8 @@ fn an_unfinished_batch_at_the_end_is_cut() {
     }
 }
 
-/// Cases D1, D2, D3: a sector of the last batch has wrong bytes but is not empty. A crash cannot cause that, so the log reports damage.
+/// A sector of the last batch has wrong bytes but is not empty. A crash cannot cause that, so the log reports damage.
+/// See cases D1, D2 and R1 in `docs/log-format.md`.
 #[test]
 fn a_damaged_batch_at_the_end_is_not_taken_for_an_unfinished_one() {
     let (start, footer) = last_batch(&sound().0);

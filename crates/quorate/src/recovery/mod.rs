@@ -51,7 +51,7 @@ pub enum RecoveryError {
     /// The checks of the old data folders do not allow a recovery.
     #[error("{0}")]
     Refused(Refusal),
-    /// The path for the new cluster's data folder is already in use.
+    /// The path for the new cluster's data folder cannot be used: it is already in use, or an earlier recovery has created the new cluster at another path.
     #[error("{} {what}", .directory.display())]
     Taken {
         /// The path that cannot be used for the new data.

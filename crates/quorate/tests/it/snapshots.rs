@@ -7,7 +7,7 @@ use quorate::{Config, Node};
 
 use crate::cluster::{Cluster, Words, bounded, leader};
 
-/// Configures the cluster to take a snapshot after about 16 KiB of log. Snapshots are sent in small pieces, and log segments are as small as possible.
+/// Configures the cluster to take a snapshot after about 16 KiB of log. Snapshots are sent in small pieces, and log segments are small too (128 KiB).
 pub(crate) fn small(cluster: &mut Cluster) {
     cluster.config = Config {
         command_bytes_max: 1024,

@@ -65,8 +65,8 @@ impl LogTime {
         let reached = in_force.map(|membership| self.reached_by_quorum(membership)).max().unwrap_or(0);
         for entry in own {
             let start_ms = entry.timestamp_ms.saturating_sub(entry.uptime_ms / 2);
-            // The check knows only the last value that each node has read from its clock. For a paused node, that value is out of date by the length
-            // of the pause. So allow for a pause as long as the time since the leader's election.
+            // The check knows only the highest value that each node has read from its clock so far. For a paused node, that value is out of date by
+            // the length of the pause. So allow for a pause as long as the time since the leader's election.
             let elected_ms = *self.elected_ms.entry(seen.term).or_insert(entry.uptime_ms);
             let ahead_ms = self.bound_ms.max(entry.uptime_ms.saturating_sub(elected_ms));
             if entry.timestamp_ms > reached.saturating_add(ahead_ms) && start_ms > self.start_ms {

@@ -33,8 +33,8 @@ pub enum Class {
     ForeignLog,
     /// The nodes are split into two groups, and only one node is connected to both.
     Bridge,
-    /// Only the links to and from one follower work. The leader loses its quorum. Only that follower can still reach a quorum, but the leader does
-    /// not know this.
+    /// Only the links to and from one follower work. With more than three voters, the leader loses its quorum. Only that follower can then still
+    /// reach a quorum, but the leader does not know this.
     QuorumLoss,
     /// Each node hears only its two neighbours in a chain.
     Chain,

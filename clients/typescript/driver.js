@@ -1,4 +1,4 @@
-// Runs the calls of the common tests (e2e/tests/it/clients.rs): one JSON object a line, and one answer a line.
+// Lets e2e/tests/it/clients.rs control the TypeScript client. Reads one JSON call per line from stdin, and writes one JSON answer per line to stdout.
 import { createInterface } from "node:readline";
 import { Client, QuorateError } from "./quorate.js";
 

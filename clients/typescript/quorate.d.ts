@@ -74,7 +74,7 @@ export interface Line {
   key?: string;
 }
 
-/** A call that has no result. `fate` says whether it was applied. */
+/** The error that a failed call throws. `fate` says whether the cluster applied the call. */
 export class QuorateError extends Error {
   code: string;
   detail: string;

@@ -4,7 +4,10 @@
 // cluster applies a repeated write only once. If the state machine rejects a write, the client returns the rejection and does not throw. The
 // exception is `take`, which throws on a rejection.
 
-/** A call that has no result. `fate` says whether it was applied: not_accepted, unknown or applied. `faults` has the mistakes in a definition. */
+/**
+ * The error that a failed call throws. `fate` says whether the cluster applied the call: not_accepted, unknown or applied. If the call sent an
+ * invalid machine definition, `faults` lists the mistakes.
+ */
 export class QuorateError extends Error {
   constructor(code, detail, hint = "", fate = "not_accepted", faults = []) {
     super([`${code}: ${detail}` + (hint ? ` (${hint})` : ""), ...faults.map((fault) => fault.rendered)].join("\n"));
@@ -156,8 +159,8 @@ export class Client {
         }
       } catch (error) {
         if (error instanceof QuorateError) throw error;
-        // Until the client has a position in the change feed, it silently misses all changes made while it is disconnected. To keep that gap short,
-        // give up after one attempt at each endpoint.
+        // Without a position in the change feed, a new connection would silently skip the changes made during the outage. So throw an error after one
+        // attempt at each endpoint, instead of retrying forever.
         if (position === undefined && failures >= this.#endpoints.length) {
           throw new QuorateError("no_answer", `no node gives the feed: ${error.cause?.message ?? error.message}`);
         }

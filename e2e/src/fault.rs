@@ -121,7 +121,7 @@ impl Tracer {
 
 impl Drop for Tracer {
     fn drop(&mut self) {
-        // `strace` may have exited with the traced process. SIGTERM makes it detach before it exits; after SIGKILL it might not.
+        // Use SIGTERM, not SIGKILL, so that `strace` detaches cleanly from the traced process. Ignore errors: `strace` may have exited already.
         let _ = signal(self.strace.id(), "TERM");
         let _ = self.strace.wait();
     }

@@ -292,7 +292,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Starts another node, which joins through the API of `through`.
+    /// Starts a new node, which joins the cluster. `through` is the index of the existing node that receives the join request.
     ///
     /// # Errors
     /// If the node cannot be started, or the network was not set up for another node.
@@ -366,10 +366,10 @@ impl Cluster {
         self.net.as_ref().context("this cluster has no namespaces")
     }
 
-    /// The clocks of the nodes.
+    /// The fake wall clocks of the nodes.
     ///
     /// # Errors
-    /// If the cluster was started without them.
+    /// If the cluster uses the system clock.
     pub fn clocks(&self) -> Result<&Clocks> {
         self.options.clocks.as_ref().context("this cluster has the clock of the system")
     }

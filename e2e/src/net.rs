@@ -278,7 +278,7 @@ impl Net {
             rule("del", from, to)?;
         }
         for port in (0..=self.size).map(|number| format!("p{number}")) {
-            // The command fails for a port without a rate limit; that error is ignored.
+            // Remove the rate limit from this router interface. Ignore errors: `tc` fails if the interface has no limit.
             let _ = run(Command::new("tc").args(["-n", "router", "qdisc", "del", "dev", &port, "root"]));
         }
         Ok(())

@@ -213,8 +213,8 @@ class Client:
                         data = None
             except (OSError, http.client.HTTPException) as error:
                 failures += 1
-                # Without a position in the change feed, the client silently misses all changes until it has reconnected. To keep this gap short, give
-                # up after each endpoint has failed once.
+                # Without a position in the change feed, a new connection would silently skip the changes made during the outage. So raise an error
+                # after one attempt at each endpoint, instead of retrying forever.
                 if position is None and failures >= len(self._endpoints):
                     raise QuorateError("no_answer", f"no node gives the feed: {error}") from None
             finally:

@@ -15,7 +15,7 @@ pub enum Role {
     Proposer,
     /// May apply definitions of machines.
     Definer,
-    /// May change the cluster, its settings and its principals.
+    /// This role may change the cluster, its settings and its principals.
     Operator,
 }
 
@@ -91,7 +91,7 @@ impl FromStr for Grant {
     }
 }
 
-/// The names of all roles that these grants give for a machine.
+/// Returns the names of all roles that a principal has for `machine`. `grants` lists the principal's role assignments.
 pub fn roles_for(grants: &[Grant], machine: &str) -> Vec<String> {
     let mut roles = BTreeSet::new();
     for grant in grants.iter().filter(|grant| machine.starts_with(&grant.machines)) {

@@ -60,11 +60,11 @@ pub struct MachineSummary {
     pub version: u64,
     /// All versions of the machine, in ascending order.
     pub versions: Vec<u64>,
-    /// The hash of the newest version, in hex.
+    /// The hash of the machine's newest definition, in hex.
     pub hash: String,
     /// The number of instances, of all versions.
     pub instances: u64,
-    /// Whether the newest version is the built-in one.
+    /// Whether the machine's newest definition is version 1 of `lifecycle`, which ships with Quorate.
     pub built_in: bool,
     /// The description of the newest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]

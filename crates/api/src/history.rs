@@ -133,7 +133,7 @@ impl<D> HistoryPage<D> {
 }
 
 impl<D> HistoryRecord<D> {
-    /// Converts the data of the record with `convert`.
+    /// Converts the `data` field of this history record with `convert`.
     ///
     /// # Errors
     /// If `convert` fails.

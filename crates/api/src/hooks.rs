@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::feed::{EventFilter, Position};
 
-/// The body of `PUT /v1/hooks/{name}`: adds a hook or replaces its settings.
+/// The body of `PUT /v1/hooks/{name}`: adds a webhook or replaces its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetHook {

@@ -15,6 +15,6 @@ pub struct LogLevel {
 pub struct LogLevelSet {
     /// The new log level.
     pub level: String,
-    /// The log level before the change.
+    /// The logging verbosity before this `PUT /v1/log-level` request.
     pub before: String,
 }

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::Rejection;
 
-/// The answer to `GET`: a dry run that shows the state to which the instances of older versions would migrate.
+/// The answer to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the instances would have after a migration to the machine's
+/// newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationPlan {
     /// The name of the machine.
@@ -20,7 +21,7 @@ pub struct MigrationPlan {
 pub struct MigrationRow {
     /// The version of the machine's definition that the instances use before the migration.
     pub version: u64,
-    /// The state of the instances in the older version.
+    /// The state that the instances in this row of the migration plan have before the migration.
     pub state: String,
     /// The state that the migration to the newest version would give to the instances in this row. Absent if the machine's definitions allow no
     /// migration from the old version and state.
@@ -34,7 +35,7 @@ pub struct MigrationRow {
     pub fault: Option<String>,
 }
 
-/// The answer to `POST`, which migrates a limited number of instances.
+/// The answer to `POST /v1/machines/{machine}/migration`, which migrates a limited number of instances to the machine's newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationBatch {
     /// The newest version of the machine.

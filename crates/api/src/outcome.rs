@@ -287,7 +287,7 @@ impl Outcome {
     }
 }
 
-/// The answer to a creation.
+/// The answer to a request to create an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Creation {
@@ -320,7 +320,7 @@ pub struct Created {
     pub state: String,
     /// The revision of the new instance, which is always 1.
     pub revision: u64,
-    /// The log index of the creation.
+    /// The index of the log entry that created the instance.
     pub index: u64,
     /// The term of the log entry at `index`.
     pub term: u64,
@@ -329,7 +329,7 @@ pub struct Created {
 /// One step of a proposal, for `explain`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExplainStep {
-    /// The node on which the step took place.
+    /// The node that performed this step in the handling of the proposal.
     pub node: u64,
     /// The time of the step, in microseconds since `node` received the proposal. Times from different nodes are not comparable.
     pub at_us: u64,

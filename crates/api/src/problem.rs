@@ -44,7 +44,7 @@ pub enum Fate {
     Applied,
 }
 
-/// A position in the request body; both numbers count from 1.
+/// A line and a column in the request body. Both count from 1.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Place {
     /// The line in the request body, from 1.

@@ -18,7 +18,7 @@ const WRITTEN_BYTES_MAX: f64 = 8e9;
 /// The highest expected rate, in proposals per second. Used to compute how long a run may last without exceeding `WRITTEN_BYTES_MAX`.
 const FASTEST_PER_S: f64 = 1e6;
 
-/// Measures a fresh cluster with `window` proposals in flight.
+/// Starts a new cluster and measures it under load. The argument `window` is the number of proposals in flight.
 pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
     #[allow(clippy::cast_precision_loss)] // An approximate limit is enough.
     let seconds_max = WRITTEN_BYTES_MAX / (FASTEST_PER_S * (load.bytes + 64) as f64);

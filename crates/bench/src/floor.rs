@@ -20,7 +20,7 @@ const OVERHEAD_BYTES: usize = 32;
 /// The size of each node's file. It is filled before the measurement, and then overwritten in a loop.
 const FILE_BYTES: usize = 64 << 20;
 
-/// An acknowledgement: the number of the node (0 and 1 are the followers, 2 is the leader), and the number of its last durable proposal.
+/// An acknowledgement `(node, count)`: the node has fsynced the first `count` proposals. Nodes 0 and 1 are the followers; node 2 is the leader.
 type Ack = (usize, u64);
 
 /// Measures replication without consensus for `seconds`. Keeps `window` proposals in flight, each of size `bytes`.

@@ -94,7 +94,7 @@ struct Load {
     /// The size of each command, in bytes.
     #[arg(long, default_value_t = 256)]
     bytes: usize,
-    /// How long to measure each number of proposals in flight, in seconds.
+    /// How long to measure, in seconds. With `--sweep`, this is the time for each step of the sweep.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
     /// Measure with 1, 10, 100, 1000 and 4000 proposals in flight.

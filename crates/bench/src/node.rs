@@ -175,7 +175,7 @@ async fn overload(node: &Node<Tally>, callers: usize, bytes: usize, seconds: f64
 /// How long a caller waits before it retries a proposal that was refused as `Overloaded`.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
-/// Keeps `window` proposals in flight for `seconds`.
+/// Sends proposals for the given number of seconds. The argument `window` is the number of proposals to keep in flight.
 async fn closed_loop(
     node: &Node<Tally>,
     window: usize,

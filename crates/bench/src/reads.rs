@@ -25,7 +25,7 @@ struct Kind {
     verb: &'static str,
 }
 
-/// All measured kinds of requests. Each rate is compared with the first kind (proposals) and the last kind (stale reads).
+/// The kinds of requests that the benchmark measures. Proposals must come first and stale reads last: the report uses their throughputs as baselines.
 const KINDS: [Kind; 6] = [
     Kind { name: "proposal, leader", by_lease: false, at_follower: false, verb: "run" },
     Kind { name: "round, leader", by_lease: false, at_follower: false, verb: "read" },

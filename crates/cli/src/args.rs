@@ -288,7 +288,7 @@ pub(crate) enum Command {
 /// Commands about hooks.
 #[derive(Subcommand, Debug)]
 pub(crate) enum HookCommand {
-    /// Show all hooks with their positions and errors
+    /// Show all webhooks with their errors and their positions in the change feed
     List,
     /// Add a hook, or change the settings of one
     Set {
@@ -306,7 +306,7 @@ pub(crate) enum HookCommand {
         #[arg(long, value_name = "POSITION")]
         from: Option<Position>,
     },
-    /// Stop a hook for now
+    /// Pause the delivery of changes to a webhook
     Pause {
         /// The name of the hook
         name: String,
@@ -649,7 +649,7 @@ pub(crate) struct RecoverArgs {
 /// Flags of `import`.
 #[derive(Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// A CSV file with the columns `id`, and `event` or `to` (other columns become data), or a .jsonl file
+    /// A CSV or .jsonl file. A CSV file needs an `id` column. It also needs an `event` or `to` column. Other columns become the proposal's data
     pub(crate) file: PathBuf,
     /// The name of the state machine to import the rows into
     #[arg(long)]

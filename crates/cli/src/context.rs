@@ -107,7 +107,7 @@ impl Words {
             return words;
         };
         words.states.extend(states.keys().cloned());
-        // Transitions that several states share are at the top level of the definition, so search there too.
+        // Collect the event names from each state, and also from the top level of the definition, which holds the transitions that several states share.
         for place in states.values().chain([&definition.definition]) {
             let on = place.get("on").and_then(|on| on.as_object());
             words.events.extend(on.into_iter().flat_map(|on| on.keys().cloned()));

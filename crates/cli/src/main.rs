@@ -1,8 +1,8 @@
 //! quorate-cli: the program `quorate`. It parses the command line, runs one command and returns its exit code.
 //!
-//! *Knows nothing of* consensus or the meaning of a definition: the crates `client`, `server` and `machine` do.
+//! This crate knows nothing of consensus or of the meaning of a machine definition. It leaves both to the crates `client`, `server` and `machine`.
 //!
-//! Reading order: `args` (every command and flag), this file (the function of each command), `commands`, `import`.
+//! Reading order: `args` (every command and flag), this file (calls the function for each command), `commands`, `import`.
 
 mod advice;
 mod args;

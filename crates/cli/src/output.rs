@@ -86,7 +86,7 @@ impl Output {
         table::lines(&mut Columns::default(), head, rows, self.line_width)
     }
 
-    /// Shows a text in place of the last one. If the output is not a terminal, the texts follow each other.
+    /// Clears the terminal and prints `text`. If the output is not a terminal, this only prints `text`.
     pub(crate) fn screen(&mut self, text: &str) -> Result<(), Failure> {
         if self.line_width.is_some() {
             // Move the cursor to the top left corner, and clear the terminal.

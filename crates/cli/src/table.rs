@@ -40,7 +40,8 @@ pub(crate) fn lines(
     rows.iter().flat_map(|row| row_lines(row, &places, line_width)).collect()
 }
 
-/// The place where a cell starts when one table row is printed on several lines: the line within the row, and the number of characters to the left of the cell.
+/// The start position of a cell in a table row that may wrap onto several lines. `line` is 0 for the row's first line. `indent` counts characters
+/// from the left edge.
 #[derive(Copy, Clone, Debug)]
 struct Place {
     line: usize,

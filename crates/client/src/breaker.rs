@@ -40,7 +40,8 @@ pub enum BreakerState {
     Closed,
     /// The endpoint has failed repeatedly, and gets no calls for a while.
     Open,
-    /// The endpoint gets one call, the probe, and no other call until the probe has ended.
+    /// The circuit breaker has allowed one test call (the probe) to see whether the endpoint has recovered. It blocks other calls until the probe
+    /// ends or times out.
     HalfOpen,
 }
 
@@ -74,7 +75,7 @@ impl Breaker {
         self.state
     }
 
-    /// Whether `enter` would allow a call at `now`.
+    /// Whether the circuit breaker would allow a call at time `now`. Unlike `enter`, this does not change the breaker's state.
     pub fn admits(&self, now: Duration) -> bool {
         match self.state {
             BreakerState::Closed => true,
@@ -83,7 +84,8 @@ impl Breaker {
         }
     }
 
-    /// Asks for permission to send a call at `now`. If it is given, the caller must report the result with `on_success` or `on_failure`.
+    /// Returns whether the circuit breaker allows a call at time `now`. If this returns true, the caller must report the call's result with
+    /// `on_success` or `on_failure`.
     pub fn enter(&mut self, now: Duration) -> bool {
         if !self.admits(now) {
             return false;

@@ -458,7 +458,9 @@ impl Client {
         self.call(&Call { method: Method::DELETE, ..write(path, &(), &once)? }).await
     }
 
-    /// `PUT /v1/principals/{name}/key`: registers the public key of a principal, and stores the cluster id in `key`.
+    /// `PUT /v1/principals/{name}/key`: registers the public key of a principal. On success, this method stores the cluster id in the `key` argument,
+    /// because every signature must cover that id.
+    ///
     /// The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors

@@ -45,7 +45,7 @@ struct Knowledge {
     failures: Failures,
     /// The number of calls in progress.
     calls_open: usize,
-    /// When the current wait for an answer began. It is reset by each final answer, and when a call starts while no other call is in progress.
+    /// The time since which the client has been waiting for the cluster. It is reset when an answer completes a call, and when an idle client starts a call.
     waiting_since: Instant,
     /// The endpoints of nodes that were removed from the cluster.
     removed: BTreeSet<String>,

@@ -18,7 +18,7 @@ type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;
 pub(crate) struct InFlight<'a> {
     /// The HTTP requests that still wait for an answer, oldest first. Each is paired with the index of its endpoint in the endpoint list.
     attempts: Vec<(usize, Attempt<'a>)>,
-    /// The number of HTTP requests in `attempts` that are older than the most recently finished request.
+    /// The first `overtaken_len` requests in `attempts` were overtaken: they are still pending, although a request that was sent later has just finished.
     overtaken_len: usize,
 }
 
@@ -37,7 +37,7 @@ impl<'a> InFlight<'a> {
         self.attempts.iter().take(self.overtaken_len).map(|(position, _)| *position)
     }
 
-    /// Waits for the first attempt that ends. If there is no attempt, this never returns.
+    /// Waits until one of the pending HTTP requests finishes, and returns its result. If no request is pending, this waits forever.
     pub(crate) async fn next(&mut self) -> Ended {
         poll_fn(|context| {
             for at in 0..self.attempts.len() {

@@ -57,7 +57,7 @@ pub struct Jitter {
 }
 
 impl Jitter {
-    /// A generator with a random seed.
+    /// Creates a random number generator for retry jitter, with a random seed.
     pub fn from_entropy() -> Jitter {
         Jitter { state: entropy() }
     }

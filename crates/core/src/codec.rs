@@ -22,7 +22,7 @@
 //!               promise_us u64 | loss u64 (0: none) | seal u64
 //!             9 timeout now         round u64
 //!             10 snapshot offer     last term u64 | last index u64
-//!             11 repair request     state is lost u8 | behind term u64 | behind index u64 | count u32 | count × (term u64 | index u64)
+//!             11 repair request     state is lost u8 | base term u64 | base index u64 | count u32 | count × (term u64 | index u64)
 //!             12 repair response    snapshot term u64 | snapshot index u64 | count u32 | entries
 //!             13 donation           prev term u64 | prev index u64 | count u32 | entries
 //! standing    priority u8 | ticks for a write u32 | flags u8
@@ -36,7 +36,7 @@
 //! - `loss`: the random id with which a follower reports that it has lost acknowledged entries.
 //! - `through`: the entry that such a follower must hold before it counts in quorums again.
 //! - `standing`: the follower's report on whether it could take over as leader.
-//! - `state is lost`: 1 if the sender has lost its snapshot. `behind` is then the last entry that the sender has compacted.
+//! - `state is lost`: 1 if the sender has lost its snapshot. `base` is then the last entry that the sender has compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -168,7 +168,7 @@ pub const SEED_WITHOUT_CHANCE: u64 = u64::MAX;
 /// The highest priority, which is also the default.
 pub const PRIORITY_MAX: u8 = 100;
 
-/// The longest election timeout. It is far beyond any use, and small multiples of it cannot overflow.
+/// The upper limit of the election timeout, in ticks. It is much larger than any real timeout, but small multiples of it still fit into a `u64`.
 const TIMEOUT_TICKS_MAX: u64 = 1 << 40;
 /// A safety margin for the rounding of clocks, in microseconds. It is subtracted from each lease.
 const MARGIN_US: u64 = 1_000;

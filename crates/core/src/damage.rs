@@ -74,7 +74,8 @@ impl Damage {
         self.through(|cure| !matches!(cure, Cure::Written(_)))
     }
 
-    /// The index before the first damaged entry for which `matters` returns true. 0 if the snapshot is lost, else `u64::MAX` if no entry matches.
+    /// Returns 0 if the snapshot is lost. Otherwise finds the first damaged entry for which `matters` is true, and returns the index before it.
+    /// Returns `u64::MAX` if there is no such entry.
     fn through(&self, matters: impl Fn(&Cure) -> bool) -> Index {
         match self.holes.iter().find(|hole| matters(&hole.cure)) {
             _ if self.state_lost => Index(0),

@@ -164,9 +164,13 @@ impl Raft {
         }
     }
 
-    /// Campaigns at once, without a pre-vote; voters consider the request although they hear a leader. Ignored at a leader, at a node that
-    /// may not stand for election, at a candidate whose own vote is not durable yet, and at a node that has promised a leader not to
-    /// campaign.
+    /// Starts an election at once, without a pre-vote. Voters consider the vote request even if they have recently heard from a leader.
+    ///
+    /// Does nothing if this node:
+    /// - is the leader;
+    /// - is not allowed to be a candidate;
+    /// - is already a candidate, and its own vote is not durable yet;
+    /// - has promised a leader not to start an election.
     pub(crate) fn on_campaign(&mut self, ground: Ground) {
         let leads = matches!(self.role, RoleState::Leader(_));
         if leads || self.own_vote_waits() || !self.may_campaign() || self.is_paused() {

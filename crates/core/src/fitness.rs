@@ -1,8 +1,8 @@
-//! How fit a node is to lead: its priority, the speed of its disk, and whether it gave up the leadership as unfit a short time ago. It
-//! reports this in each heartbeat response. The less fit a node is, the longer it waits before it stands for election.
+//! Fitness: how suitable a node is as the leader. Fitness depends on the node's priority, on its disk speed, and on whether it recently failed as the
+//! leader. A node reports its fitness in each heartbeat response. A less fit node waits longer before it starts an election.
 //!
-//! Safety does not depend on fitness, and availability must not suffer from it: an unfit node avoids elections only for a while, because
-//! the cluster may need its log (thesis 3.6.1).
+//! Safety does not depend on fitness. To keep the cluster available, an unfit node avoids elections only for a limited time: it may be the only node
+//! that can win (thesis 3.6.1).
 
 use crate::message::Standing;
 use crate::planted::{self, Bug};
@@ -11,7 +11,7 @@ use crate::role::RoleState;
 use crate::state::Fitness;
 
 impl Raft {
-    /// Advances the measurement of disk latency and the leadership backoff timers by `elapsed` ticks.
+    /// Advances the timers in `self.fitness` by `elapsed` ticks.
     pub(crate) fn on_fitness_tick(&mut self, elapsed: u64) {
         let (timeout, busy) = (self.config.election_timeout_ticks, self.log.writes_under_way() > 0);
         let slow_ticks = self.config.slow_disk_ticks();
@@ -67,6 +67,5 @@ impl Raft {
     }
 }
 
-/// A node avoids the leadership if it has priority 0 or recently failed as the leader. After it has ignored this many election timeouts, it starts an
-/// election anyway.
+/// How many election timeouts an unfit node waits before it starts an election anyway. A node is unfit if it has priority 0 or recently failed as the leader.
 const PASSED_TIMEOUTS_MAX: u64 = 2;

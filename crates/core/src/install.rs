@@ -18,7 +18,7 @@ impl Raft {
         self.hear_leader(from);
         let here = self.log.term_at(last.index);
         if here == Some(last.term) || here.is_some() && planted::is(Bug::OfferJudgedByIndex) {
-            // A snapshot covers only committed entries, and the logs agree up to its last entry.
+            // This node's log matches the leader's log up to `last`. These entries are committed, because the leader's snapshot covers them.
             self.commit_through(last.index);
         }
         if self.lacks(last) {

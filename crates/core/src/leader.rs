@@ -281,7 +281,7 @@ impl Raft {
         let (last, bytes_max, round) = (self.log.last.index, self.config.append_bytes_max, leader.round);
         let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
         for to in peers {
-            // The loop ends, because each message with entries raises `next` or fills the window, and a probe is sent only once.
+            // The loop ends: each message with entries counts toward the limit of unanswered messages, and a probe or a snapshot offer is sent only once.
             while let Some(progress) =
                 self.role.peer_mut(to).filter(|progress| progress.has_room(&self.config))
             {
@@ -296,8 +296,8 @@ impl Raft {
                         progress.sent_round = round;
                         self.send(to, Message::SnapshotOffer { last: self.snapshot });
                     }
-                    // If the entries are no longer in memory, the probe goes without them. They are read back only once it is known where the
-                    // logs agree.
+                    // If the entries are no longer in memory, the leader sends an empty probe. It reads entries from disk only after it has found
+                    // where the peer's log matches its own.
                     (Sending::Probe { bare: true, .. }, _) => self.send_entries(to, Vec::new()),
                     (Sending::Probe { .. }, entries) => self.send_entries(to, entries.unwrap_or_default()),
                     (Sending::Replicate { .. }, _) if next > last => break,

@@ -48,8 +48,9 @@ impl Raft {
         if reached == 0 {
             return slow;
         }
-        // The clock values that the peers last reported may be old, for example after this process was suspended. The new entry's timestamp may
-        // therefore exceed these values by their age. A timestamp in the past would make the entry's timers fire early.
+        // The clock readings from the peers may be old, for example after this process was suspended. If they are one minute old, allow a timestamp
+        // up to one minute later than the readings. Otherwise the timestamp would be in the past, and a timeout that is counted from it would expire
+        // early.
         let age_ms = self.led_ms() - leader.clocks.read_after_ms;
         let ahead_ms = if planted::is(Bug::OldClocksHoldTimeBack) { bound } else { bound.max(age_ms) };
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)

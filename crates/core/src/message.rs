@@ -116,8 +116,8 @@ pub enum Message {
     AppendRejected {
         /// The index of `prev` in the refused request, so that the leader recognises a stale refusal.
         prev: Index,
-        /// The last entry at which the two logs may still agree: the peer's last entry whose index and term are both at most those of `prev` in the
-        /// rejected request.
+        /// The last entry at which the two logs may still agree. To find it, the peer searches its log backwards from index `prev`. It skips entries
+        /// with a higher term than the leader's entry at `prev`.
         hint: EntryId,
     },
     /// Leader to peer, on a timer and when reads wait: "I still lead" (thesis 3.4, 6.4).
@@ -148,7 +148,7 @@ pub enum Message {
         standing: Standing,
         /// The peer's wall clock in milliseconds since 1970; 0 if the peer does not know it.
         wall_ms: u64,
-        /// The highest feature level that the peer's binary supports. If the peer does not report a level, `features.engine` and `features.machine` are 0.
+        /// The highest feature level that the peer's binary supports. All fields of the `Level` are 0 if the peer does not report a level.
         features: Level,
         /// For this many microseconds of its own clock, counted from the arrival of the heartbeat, the peer votes for no other node, not
         /// even after a crash (thesis 6.4.1). 0 if the peer promises nothing.
@@ -164,7 +164,8 @@ pub enum Message {
     RepairRequest {
         /// The ids of the lost entries, ascending; at most 256.
         wanted: Vec<EntryId>,
-        /// Set if the sender has lost its snapshot: the last compacted entry of its log. The sender needs a snapshot that covers this entry.
+        /// `Some` if the sender has lost its snapshot. The value is the last entry that the sender has compacted. The sender needs a new snapshot
+        /// that covers this entry.
         state_behind: Option<EntryId>,
     },
     /// Peer to damaged node: the answer to a `RepairRequest`, valid in every term. The receiver ignores entries that it does not need.

@@ -15,7 +15,7 @@ use crate::state::Pause;
 use crate::types::{EntryId, WriteNumber};
 
 impl Raft {
-    /// Whether the disk is full. Then this node takes no entries, and leads only until it has handed over.
+    /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader, it gives up the leadership.
     pub fn is_paused(&self) -> bool {
         self.pause.is_some()
     }
@@ -72,7 +72,8 @@ impl Raft {
         }
     }
 
-    /// While the disk is full, counts down to the next write retry. If the retry is due and there is nothing to write, the node resumes normal operation.
+    /// Advances the timer for retrying a write that failed on a full disk. If the retry is due but there is nothing to write, the node stops treating
+    /// the disk as full.
     pub(crate) fn on_pause_tick(&mut self, elapsed: u64) {
         if let Some(pause) = &mut self.pause {
             pause.retry_in_ticks = pause.retry_in_ticks.saturating_sub(elapsed);

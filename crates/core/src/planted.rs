@@ -143,7 +143,7 @@ pub enum Bug {
     SnapshotWithoutSessions,
     /// Planted bug: a snapshot of a feature level that the binary does not support is fetched and installed.
     NewerSnapshotInstalled,
-    /// Planted bug: after a snapshot is installed, the file LOG names the first segment of the new log before that segment exists.
+    /// Planted bug: a snapshot install updates the manifest (the file `LOG`) too early. The manifest then points to a segment file that does not exist yet.
     LogNamedBeforeItsSegment,
     /// Planted bug: a node acknowledges entries that come after a damaged entry in its log.
     DamageAcknowledged,

@@ -37,7 +37,8 @@ pub(crate) struct Progress {
     pub(crate) fetching: Option<Index>,
     /// `Some` if the peer has reported that it lost data. Such a peer does not count toward the quorum for commits.
     pub(crate) loss: Option<Loss>,
-    /// The keyed hash from the peer's heartbeat responses, which the leader returns in heartbeats; 0 before the first response of the term.
+    /// A keyed hash of the term, computed by the peer. The leader sends it back in heartbeats, as proof that the peer has answered in this term. 0
+    /// before the peer's first heartbeat response.
     pub(crate) seal: u64,
     /// The last wall clock that the peer has reported.
     pub(crate) clock: Option<Shown>,
@@ -53,7 +54,7 @@ pub(crate) struct Progress {
 /// promoted after a round that took less than an election timeout: then it lacks few entries when it becomes a voter.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct CatchUp {
-    /// The index that the learner must reach to complete this catch-up round.
+    /// The index that the learner must reach: the leader's last index when this round of catching up began (thesis 4.2.1).
     pub(crate) goal: Index,
     /// For how many ticks the catch-up round has lasted.
     pub(crate) elapsed_ticks: u64,
@@ -83,7 +84,7 @@ pub(crate) enum Sending {
     /// The leader knows where the peer's log matches its own. It sends entries without waiting for answers, up to a limit on the number and the bytes
     /// of unanswered messages.
     Replicate {
-        /// The last index and the bytes of each unanswered message. Invariant: indices rise strictly.
+        /// For each unanswered append request: the index of its last entry, and the size of its entries in bytes. Invariant: indices rise strictly.
         inflight: VecDeque<(Index, usize)>,
         /// The total bytes of the entries in unanswered messages.
         inflight_bytes: usize,

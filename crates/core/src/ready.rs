@@ -16,7 +16,7 @@ use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 pub enum Input {
     /// Advances the timers of the node, and updates its wall clock.
     Tick {
-        /// How many ticks have passed since the last `Tick`.
+        /// The time since the previous `Input::Tick`, measured in ticks. One input can report several ticks.
         elapsed: u64,
         /// The wall clock in milliseconds, for the timestamps of entries that the core creates itself.
         wall_ms: u64,
@@ -61,7 +61,7 @@ pub enum Input {
         /// Consecutive entries from the requested index on; at least one.
         entries: Vec<Entry>,
     },
-    /// The answer to a [`Fetch`] for a peer that lost these entries, or needs them to become the leader.
+    /// Entries that the caller has read from the log, as requested by a [`Fetch`]. A peer needs them to repair its log or to become the leader.
     FetchedForRepair {
         /// The peer that needs the entries.
         peer: NodeId,
@@ -133,8 +133,7 @@ pub struct Ready {
     pub reads: Vec<(u64, Index)>,
     /// Reads that the lease has confirmed without a heartbeat round: ticket and read index. A read is linearizable once its index is applied.
     pub leased: Vec<(u64, Index)>,
-    /// The current time as seen by the confirmed reads in the fields `reads` and `leased`, in milliseconds since 1970. It equals the timestamp that
-    /// the leader would give to a new entry.
+    /// The timestamp for the reads in `Ready::reads` and `Ready::leased`, in milliseconds since 1970. The leader would give the same timestamp to a new entry.
     pub read_ms: u64,
     /// All entries up to this index may be applied: min(commit index, persisted index).
     pub apply_through: Index,
@@ -278,7 +277,7 @@ pub enum ClusterEnd {
         /// The term that this node led.
         from: Term,
     },
-    /// This node has stopped leading during a change. If the change is in the log of the next leader, that leader completes it.
+    /// This node lost the leadership during a membership change. If the next leader has the change in its log, that leader completes the change.
     LeadershipLost,
     /// The request was refused for this reason. Nothing was changed.
     Refused(ClusterRefusal),

@@ -77,7 +77,8 @@ impl Raft {
         self.ask_next();
     }
 
-    /// Sends the repair request to the next peer. If all peers were asked without success, the next round asks for later entries, after a pause.
+    /// Sends the repair request to the next peer. If all peers have been asked and none could help, this node pauses. It then asks for its next group
+    /// of missing entries.
     fn ask_next(&mut self) {
         self.repair.elapsed_ticks = 0;
         self.repair.asked = self.repair.unasked.pop();
@@ -142,12 +143,13 @@ impl Raft {
         is_free
     }
 
-    /// Handles a voter's report that it has lost its snapshot. The report names the last entry that the voter has compacted.
+    /// Handles a voter's report that it has lost its snapshot. `behind` is the last entry that the voter has compacted.
     ///
-    /// The leader counts the report as that voter's acknowledgement of all compacted entries. The report may be false, so a commit still needs a quorum.
+    /// The voter once held the log up to `behind`, so the leader counts the report as one acknowledgement of these entries. As usual, a commit needs
+    /// acknowledgements from a quorum.
     ///
-    /// Counting the report prevents a deadlock: the voter cannot send a normal acknowledgement until it gets a new snapshot, and the leader cannot
-    /// take that snapshot until it commits the entries.
+    /// Counting the report prevents a deadlock. The voter cannot send a normal acknowledgement until it gets a new snapshot. The leader cannot take
+    /// that snapshot until it commits the entries.
     fn learn_from_lost_state(&mut self, from: NodeId, behind: EntryId) {
         let RoleState::Leader(leader) = &self.role else { return };
         let membership = self.membership();

@@ -100,8 +100,8 @@ pub(crate) struct Watch {
 pub(crate) struct Clocks {
     /// The latest time that the wall clocks of a quorum have reached, in milliseconds since 1970; 0 until a quorum has reported its clocks.
     pub(crate) reached_ms: u64,
-    /// The send time of a heartbeat that a quorum has answered, in milliseconds since the election. Each answer contains the peer's wall clock time.
-    /// The leader therefore knows that a quorum has read its clocks after this send time.
+    /// When the leader sent a heartbeat that a quorum has since answered, in milliseconds since the election. The answers carry the peers' wall clock
+    /// readings. The leader uses this send time to compute the maximum age of those readings.
     pub(crate) read_after_ms: u64,
     /// The number and the send time of a heartbeat round. Once a quorum has answered that round, the send time is stored in `read_after_ms`.
     pub(crate) timed_round: Option<(u64, u64)>,

@@ -1,4 +1,4 @@
-//! The in-memory state of a node, apart from its log and its role. This file defines the types. The comment on a type names the source file that uses the type.
+//! The types for a node's in-memory state, except for its log and its role. The Raft logic that uses these types is in other modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ pub(crate) struct Pause {
     pub(crate) waited_ticks: u64,
     /// The pending write that tests whether the disk has free space again.
     pub(crate) trying: Option<WriteNumber>,
-    /// The disk had no space even for term and vote, so they also wait for the next write attempt.
+    /// Whether the disk is too full even for the hard state (term and vote). If so, the node does not write the hard state until the next retry is due.
     pub(crate) hard_state_waits: bool,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Fitness {
 /// How long this node's disk takes for a write.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct DiskGauge {
-    /// For how many ticks the oldest write has been under way, or the disk has been idle.
+    /// The ticks since the last write became durable. While the disk is idle, the count restarts after each election timeout.
     since_ticks: u64,
     /// A moving mean of the duration of recent writes, in sixteenths of a tick.
     mean_sixteenths: u64,
@@ -130,7 +130,7 @@ impl DiskGauge {
         self.since_ticks = 0;
     }
 
-    /// How many ticks a write takes now: the mean of recent writes, or the age of the present one if that is more.
+    /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending (`busy`), the estimate is at least `since_ticks`.
     pub(crate) fn write_ticks(&self, busy: bool) -> u64 {
         let under_way = if busy { self.since_ticks } else { 0 };
         under_way.max(self.mean_sixteenths / 16)

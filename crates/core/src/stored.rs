@@ -14,12 +14,11 @@ pub struct Stored {
     /// The newest snapshot, if there is one. The node starts from its state. There is no gap between snapshot and log: the last entry that
     /// the snapshot covers is not before `base` and not after `last`.
     pub snapshot: Option<SnapshotMeta>,
-    /// Set if the snapshot is lost: the log is compacted, but no readable snapshot covers the compacted entries.
+    /// `Some` if the snapshot is lost: the log is compacted, but no readable snapshot covers the compacted entries.
     ///
-    /// The value is a committed entry, at or after `base`. The lost snapshot covered the log at least up to this entry. A snapshot from a peer can
-    /// replace the lost snapshot if it covers `base`.
+    /// The value is a committed entry that the lost snapshot included. It is at or after `base`.
     ///
-    /// Invariant: if this field is set, `snapshot` is `None` and `base` is not [`EntryId::ZERO`].
+    /// Invariant: if this field is `Some`, `snapshot` is `None` and `base` is not [`EntryId::ZERO`].
     pub snapshot_lost: Option<EntryId>,
     /// The entry before the first one in the log: [`EntryId::ZERO`] until the log is first compacted.
     pub base: EntryId,

@@ -69,7 +69,7 @@ impl BatchHead {
         out.put_u32_le(self.records);
     }
 
-    /// Decodes the body of a start record, or the beginning of a footer's body.
+    /// Decodes a `BatchHead` from the front of `body`, and advances `body` past it. Returns `None` if `body` is too short.
     pub(crate) fn take(body: &mut &[u8]) -> Option<BatchHead> {
         if body.len() < BATCH_HEAD_LEN {
             return None;
@@ -146,8 +146,11 @@ impl Encoder {
         }
     }
 
-    /// Begins the first batch of a turn, at `offset` in a segment. `seed` is the checksum seed of the segment, `number`
-    /// the number of the batch, and `hard_state` holds term and vote before the batch.
+    /// Clears the buffer and begins a batch that will be written at `offset` in a segment.
+    ///
+    /// - `seed`: the checksum seed of the segment.
+    /// - `number`: the number of the batch.
+    /// - `hard_state`: the term and the vote before the batch.
     pub(crate) fn begin(
         &mut self,
         seed: Seed,

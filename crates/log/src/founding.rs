@@ -45,15 +45,17 @@ pub struct Founding {
 }
 
 /// Creates the log of a new cluster in the empty folder `target`. Copies the whole log `source`, appends the membership entry `founding.entry`, and
-/// makes the result durable. `stored` is the state that was returned when `source` was opened.
+/// makes the result durable. `stored` must be the value that `Log::open` returned together with `source`.
 ///
 /// # Errors
 /// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is found while copying. After any error the target folder
 /// is unusable.
 ///
 /// # Panics
-/// If `target` is not empty, or if `source` has lost data. Also if `founding.entry` is not a membership entry that directly follows the last entry of
-/// `source` and has a higher term.
+/// - If `target` is not empty.
+/// - If `source` has lost data.
+/// - If `founding.entry` is not a membership entry.
+/// - If `founding.entry` does not directly follow the last entry of `source`, or does not have a higher term.
 pub fn found<S: Disk + Clone, T: Disk + Clone>(
     source: &Log<S>,
     stored: &Stored,
@@ -117,7 +119,7 @@ struct NewLog<'a, T: Disk> {
     target: &'a T,
     founding: &'a Founding,
     log: Log<T>,
-    /// The sequence number of the last write to the log that is being created.
+    /// The sequence number of the last write to `self.log`.
     number: WriteNumber,
 }
 

@@ -20,7 +20,7 @@ pub struct GivenUp {
 }
 
 impl GivenUp {
-    /// Reads the file GIVEN-UP; `None` if there is no such file.
+    /// Reads the file `GIVEN-UP`, which names the new cluster that replaced the old one after a loss of quorum. Returns `None` if there is no such file.
     ///
     /// # Errors
     /// If the file is damaged or cannot be read.

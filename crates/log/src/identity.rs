@@ -36,7 +36,7 @@ pub struct Identity<D: Disk> {
     met: Met,
 }
 
-/// The content of the file PEERS.
+/// The content of the file `PEERS`: the id of this node's current run, and the identities of its known peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Met {
     /// The id of this node's current start (one run of the process): a number and a random value.
@@ -197,8 +197,8 @@ fn value_of(fresh: u128) -> u64 {
     fresh as u64
 }
 
-/// Writes the owner of a new data folder durably: first the file PEERS without peers, then the file NODE. So a folder
-/// with an owner always has both files.
+/// Durably records the node and the cluster to which a new data folder belongs. Writes the file `PEERS` (with no peers yet) before the file `NODE`,
+/// so a crash cannot leave `NODE` without `PEERS`.
 pub(crate) fn name_store<D: Disk>(disk: &D, wanted: Wanted, incarnation: u128) -> Result<(), LogError> {
     let start = StartId::new(incarnation, 1, value_of(incarnation));
     let met = Met { start, shown: false, peers: BTreeMap::new() };
@@ -246,7 +246,7 @@ pub(crate) fn has_met_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
     Ok(peers_body(disk)?.is_some_and(|peers| !peers.is_empty()))
 }
 
-/// The encoded peers in the file PEERS; `None` if there is no such file. Does not check the owner of the file.
+/// Reads the encoded list of peers from the file `PEERS`; `None` if there is no such file. Does not check the cluster id and the node id in the file.
 pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError> {
     let Some(mut body) = small_file::read(disk, PEERS_FILE, PEERS_MAGIC)? else { return Ok(None) };
     if body.len() < MET_HEAD_LEN {

@@ -173,7 +173,7 @@ impl Inspection<'_> {
         }
     }
 
-    /// Reports the owner of the folder and the number of known peers.
+    /// Reports the node and the cluster to which the data folder belongs, and the number of known peers.
     fn identity<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         match self.keep(identity::owner_of(disk))? {
             Some(Some(Wanted { cluster, node })) => {
@@ -361,7 +361,8 @@ impl Inspection<'_> {
         }
     }
 
-    /// Reports an offset without an intact batch. Returns where to continue, if anything follows.
+    /// Handles a broken batch at offset `at` of the segment, and adds any damage to the inspection report. Returns the offset at which the scan
+    /// continues, or `None` if the scan of this segment is finished.
     fn broken(
         &mut self,
         segment: &SegmentBytes<'_>,

@@ -188,7 +188,8 @@ impl<D: Disk> Log<D> {
                 let installed = self.install(meta, content.hard_state.unwrap_or(self.hard_state));
                 self.install_waits = matches!(installed, Err(LogError::Full { .. }));
                 self.poisoned = installed.is_err() && !self.install_waits;
-                // If the install replaced the whole log, the hard state is already in the header of the new segment and needs no record.
+                // If the snapshot replaced the whole log, `install` has already written the hard state into the header of the new segment. Do not
+                // write it again.
                 hard_state = hard_state.filter(|_| matches!(installed, Ok(true)));
                 installed?;
                 self.installed = Some(meta.last);

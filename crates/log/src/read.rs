@@ -46,7 +46,7 @@ impl ReadPlan {
         Ok(taken.entries)
     }
 
-    /// Reads the entries of `extent` into `taken`. Returns false when the plan's limit in bytes is reached.
+    /// Reads one range of entries (`extent`) from `segment` into `taken`. Returns false if the size limit `self.bytes_max` is reached.
     fn read_extent<D: Disk>(
         &self,
         segment: &mut Segment<'_, D>,

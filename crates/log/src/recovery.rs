@@ -51,7 +51,8 @@ pub(crate) struct Examined {
     unproven: (u64, Vec<u8>),
     /// The sectors of the torn tail.
     cut: Vec<Range<usize>>,
-    /// The position of the seal (end marker) of the second-to-last segment. `repair` rewrites this seal. Set only if the last segment is empty.
+    /// The position at which `repair` writes the seal (end marker) of the second-to-last segment. Set only if the last segment is empty: a crash
+    /// right after the creation of that segment may have left the seal unwritten.
     seal: Option<Position>,
 }
 
@@ -67,7 +68,7 @@ pub(crate) struct Replay {
     pub(crate) marks: VecDeque<SegmentMark>,
     /// The number of batches that were read.
     pub(crate) batches: u64,
-    /// Each batch records how far the log was durable when the batch was written. This is the highest of these positions so far.
+    /// Each batch records the position up to which the log was durable when the batch was written. This field is the highest such position read so far.
     durable: Position,
     expected: Expected,
     /// The damaged batches found so far. They are searched later for a misdirected write.

@@ -41,7 +41,7 @@ pub(crate) struct Batch {
     pub(crate) items: Vec<Item>,
     /// Where the next batch begins.
     pub(crate) end: usize,
-    /// The damage, each with its offset; empty for an intact batch.
+    /// The offset and a description of each damaged place. Empty for an intact batch.
     pub(crate) flaws: Vec<(usize, String)>,
 }
 

@@ -125,9 +125,10 @@ pub(crate) struct Suspect {
     pub(crate) bytes: Bytes,
 }
 
-/// Checks whether the disk wrote a batch to the wrong place (case D12 in `docs/log-format.md`). The log seems to end at offset `end` of its last
-/// segment. If the start record of a batch for that offset is found inside one of the damaged batches `suspects`, the write was misplaced, and this
-/// function returns an error.
+/// Returns an error if the disk wrote a batch to the wrong place (case D12 in `docs/log-format.md`).
+///
+/// The log seems to end at offset `end` of its last segment. But the batch that belongs at `end` may have overwritten an earlier batch. So this
+/// function searches the damaged batches (`suspects`) for the first record of the missing batch.
 pub(crate) fn refuse_misplaced(
     segment: &SegmentBytes<'_>,
     end: usize,

@@ -14,7 +14,7 @@ pub enum CheckError {
     TooLarge {
         /// The name of the command's part that is too large.
         what: &'static str,
-        /// The actual size of the command's oversized part, in bytes.
+        /// The actual size of the part named by `what`, in bytes.
         bytes: usize,
         /// The maximum allowed size of this part of the command, in bytes.
         bytes_max: usize,

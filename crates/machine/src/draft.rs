@@ -29,7 +29,7 @@ pub(crate) struct Draft {
     pub(crate) migration: Option<Migration>,
 }
 
-/// A parsed state with its transitions, its limit and its timeout.
+/// A parsed state with its transitions, its timeout, and the limit on its number of instances.
 #[derive(Clone, Debug)]
 pub(crate) struct DraftState {
     pub(crate) name: String,
@@ -71,7 +71,7 @@ pub(crate) struct DraftTransition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Limit {
     pub(crate) max: u64,
-    /// The position of a context field. If set, the state's instance limit applies separately to each value of that field.
+    /// An index into the definition's list of context fields (the data fields of an instance). If set, `max` applies separately to each value of that field.
     pub(crate) per: Option<usize>,
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct Migration {
     pub(crate) states: BTreeMap<String, String>,
     /// Context fields of the older version, declared in `migrate.context` so that the migration's expressions can read them.
     pub(crate) context: Vec<Field>,
-    /// All fields that the migration's expressions can read: the old fields in `migrate.context`, and the context fields of the new version.
+    /// The fields that the migration's expressions may refer to: all context fields of the new version, plus the old fields that `migrate.context` declares.
     pub(crate) readable: Vec<Field>,
     /// The context updates of the migration. Each pair is (position of the context field, expression for its new value).
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,

@@ -58,7 +58,7 @@ impl Meter {
     }
 }
 
-/// A checked expression.
+/// A parsed and type-checked expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Expression {
     pub(crate) text: Arc<str>,

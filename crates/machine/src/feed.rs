@@ -57,7 +57,7 @@ const KINDS: [Kind; 7] = [
 pub struct FeedPage {
     /// The events that match the reader's filter, oldest first.
     pub events: Vec<FeedEvent>,
-    /// The position up to which the feed was scanned. The next page starts after it.
+    /// The position in the event feed up to which the scan for this page went. The next page starts after this position.
     pub through: Place,
 }
 

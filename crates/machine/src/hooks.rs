@@ -26,10 +26,10 @@ pub struct Hook {
     /// Identifies the cluster in which the hook was last configured.
     /// A restore from a backup changes the cluster's identifier, and the mismatch stops delivery to the hook.
     pub cluster: u32,
-    /// The log index of the last change by an operator.
+    /// The log index at which an operator created this webhook or last changed its settings.
     pub generation: u64,
-    /// The log index at which an operator last set the delivery position `place`. If the leader read the hook before this index, its progress report
-    /// is ignored: the report would overwrite the operator's position.
+    /// The log index at which an operator last set the webhook's delivery position, `place`. Progress reports that are based on older settings are
+    /// ignored, so that they cannot overwrite the operator's position.
     pub moved: u64,
     /// The reason why the last delivery has failed.
     pub error: Option<String>,

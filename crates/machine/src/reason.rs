@@ -164,7 +164,7 @@ pub enum ValueOf {
     Context,
     /// The payload of an event.
     Payload,
-    /// The context after a transition.
+    /// The context (the data fields) of an instance after a transition.
     Assignment,
     /// The context (the data fields) of an instance after its migration to another version of the definition.
     Migration,

@@ -173,7 +173,7 @@ pub struct Rejected {
     pub term: u64,
 }
 
-/// The state, revision and version that an instance had when a command for it was rejected.
+/// The instance that a rejected command addressed: its state, revision and version at the time of the rejection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstanceState {
     /// The current state of the instance.

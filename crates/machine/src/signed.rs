@@ -18,7 +18,7 @@ use crate::hash::Hash;
 use crate::principals::Principals;
 use crate::wire::fail;
 
-/// The maximum size of a signed text, in bytes: the data of a proposal and 8 KiB for everything else.
+/// The maximum size of a signed proposal's JSON text, in bytes. It allows for the largest proposal data, plus 8 KiB for the rest of the text.
 pub const SIGNED_BYTES_MAX: usize = DATA_BYTES_MAX + 8 * 1024;
 
 /// A signed proposal, as it is in the log.
@@ -30,7 +30,7 @@ pub struct SignedProposal {
     pub signature: [u8; 64],
 }
 
-/// The content of a signed text.
+/// The parsed content of a signed proposal's JSON text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Statement {
     /// The name of the principal that signed the proposal.

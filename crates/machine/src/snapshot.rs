@@ -45,7 +45,7 @@ const KIND_HOOK: u8 = 7;
 /// The size of the write buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The maximum size of a record, in bytes. An instance with a full history is much smaller.
+/// The maximum size of one record in a snapshot, in bytes. Even the record of an instance with a full history is much smaller.
 const RECORD_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 /// Writes the registry as a snapshot.

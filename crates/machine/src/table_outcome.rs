@@ -3,11 +3,12 @@
 /// The outcome of a command that changes the table of principals (`Access`) or of hooks (`Hook`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TableOutcome {
-    /// The change was applied, or the table already had the requested content.
+    /// The command succeeded: the principal or webhook was changed as requested, or needed no change.
     Done,
     /// The name or the token of the new principal is already in use, or the principal already has a different public key.
     Exists,
-    /// No principal or hook has the requested name, or a hook's progress report is outdated.
+    /// No principal or webhook has the requested name. Also returned if the leader reports delivery progress for a webhook, but an operator has
+    /// meanwhile set a new delivery position.
     Unknown,
     /// The maximum number of principals or hooks is reached.
     LimitReached {

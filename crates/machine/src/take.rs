@@ -68,8 +68,9 @@ impl Registry {
         refused || !matches!(self.candidate(take, actor, now_ms), Ok(None))
     }
 
-    /// Selects the instance for a `Take` command: among those that match and accept the event, the earliest to enter the state.
-    /// Also returns its transition. Fails if the search exceeds the evaluation budget.
+    /// Selects the instance for a `Take` command, and returns it with its transition. The instance must be in the requested state, satisfy the
+    /// command's condition and accept the command's event. If several instances qualify, the instance that entered the state first is selected. Fails
+    /// if the search exceeds the evaluation budget.
     fn candidate(&self, take: &Take, actor: Option<&str>, now_ms: u64) -> Result<Option<Candidate>, Reason> {
         let Some(machine) = self.machines.get(take.machine.as_str()) else { return Ok(None) };
         let states = machine.places(&take.state);

@@ -30,7 +30,8 @@ pub struct Config {
     /// To allow for this drift, the leader shortens its lease to `election_timeout / (1 + percent / 100)`, minus a
     /// millisecond. If the real drift is larger, a read may miss the newest writes; nothing else goes wrong.
     pub clock_drift_max_percent: u64,
-    /// How many inputs may wait for the loop. Above that callers get `Overloaded`, and peers are read more slowly.
+    /// The most inputs that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`, and the node reads messages
+    /// from peers more slowly.
     pub inbox_len_max: usize,
     /// The most bytes of commands that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`.
     pub inbox_bytes_max: usize,

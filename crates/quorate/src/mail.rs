@@ -57,8 +57,8 @@ impl Mail {
     }
 }
 
-/// Sends a report to the inbox and waits for space; the loop always empties the inbox. After the end of the loop the
-/// report is dropped.
+/// Sends a worker thread's result to the node's main loop. Blocks while the inbox is full; the main loop always makes space eventually. If the main
+/// loop has ended, the result is dropped.
 pub(crate) fn report(inbox: &mpsc::Sender<Mail>, mail: Mail) {
     let _ = inbox.blocking_send(mail);
 }

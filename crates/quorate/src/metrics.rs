@@ -40,8 +40,7 @@ impl SharedHistogram {
 /// A sliding window over a histogram of durations, for the status of the node: a disk that was slow a week ago may be fast now.
 #[derive(Debug)]
 pub(crate) struct Recent {
-    /// Copies of the cumulative histogram from the last two moves of the sliding window, the older copy first. The window
-    /// holds all samples that were added after the older copy was taken.
+    /// Two earlier copies of the cumulative histogram, the older copy first. The recent samples are the samples added since the older copy was taken.
     marks: [Histogram; 2],
     marked_at: Instant,
     /// The minimum time between two forward moves of the sliding window of recent samples.
@@ -51,7 +50,7 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
-    /// A window over the fsync durations of the last minutes.
+    /// Creates a tracker for the fsync durations of the last few minutes.
     pub(crate) fn fsyncs(now: Instant) -> Recent {
         Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(60), count_min: 100 }
     }
@@ -155,7 +154,7 @@ mod export {
         }
     }
 
-    /// The histograms with their descriptions.
+    /// The node's latency histograms, each with its metric name and help text.
     fn histograms(own: &Metrics, replica: &ReplicaMetrics) -> [(&'static str, &'static str, Histogram); 4] {
         [
             (

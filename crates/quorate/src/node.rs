@@ -209,7 +209,7 @@ pub struct Proposal<C> {
 }
 
 impl<C> Proposal<C> {
-    /// A proposal without optional data.
+    /// Creates a proposal with only a command. All other fields are `None`, zero or `false`.
     pub fn new(command: C) -> Proposal<C> {
         Proposal {
             command,
@@ -391,10 +391,13 @@ impl<S: StateMachine> Node<S> {
         self.read_with_time(|state, _| read(state)).await
     }
 
-    /// Like [`Node::read`], but `read` also gets the current time in milliseconds since 1970: the timestamp that the leader would give to an entry
-    /// now. This time advances even while no entry is appended, so `read` can check whether a deadline in the state has passed, for example the end
-    /// of a lease. The state may still hold a timer that is due. The time is never before that of an entry that the read sees, but after a
-    /// change of the leader it can be lower than the time of an earlier read.
+    /// Like [`Node::read`], but the closure also gets the current time, in milliseconds since 1970. This is the timestamp that the leader would give
+    /// to a new entry now.
+    ///
+    /// The time advances even while no entry is appended. So the closure can check whether a deadline has passed, for example the end of a lease. A
+    /// timer of the state machine may be due at this time, but not have fired yet.
+    ///
+    /// The time is never earlier than the timestamp of an entry that the read sees. After a leader change, it can be earlier than the time of a previous read.
     ///
     /// # Errors
     /// As [`Node::read`].

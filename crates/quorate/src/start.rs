@@ -381,7 +381,8 @@ pub fn identity_in(directory: &Path) -> Result<Option<(u64, ClusterId)>, StartEr
     Ok(found.map(|owner| (owner.node.get(), owner.cluster)))
 }
 
-/// The id of the cluster that is created when node `id` starts as the only member with `token`. `None` if `id` is invalid.
+/// Computes the id of a new cluster whose only member is node `id`. `token` is the cluster token, as passed to `NodeBuilder::cluster`. Returns `None`
+/// if `id` is not a valid node id.
 pub fn cluster_of_one(token: &str, id: u64) -> Option<ClusterId> {
     NodeId::checked(id).map(|node| cluster_id(token, &BTreeSet::from([node])))
 }

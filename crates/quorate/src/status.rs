@@ -150,7 +150,7 @@ pub struct MemberStatus {
 
 /// The version of the format in which a `NodeStatus` is sent to peers.
 const VERSION: u8 = 1;
-/// The longest text in a status, in bytes.
+/// The size limit for each string in an encoded `NodeStatus`, in bytes. A longer string is cut.
 const TEXT_BYTES_MAX: usize = 1024;
 /// The cap on the remaining lease time in a status. It is needed because the lease is infinite in a cluster with a single voter.
 const LEASE_MS_SHOWN_MAX: u64 = 3_600_000;

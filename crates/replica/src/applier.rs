@@ -274,8 +274,10 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Applies a wake entry: calls the state machine's `wake` if its timer is due. The timer may not be due, because an earlier wake entry may have
-    /// fired it. The next wake time becomes the entry's reply and thus part of the state hash, so the nodes also compare their timers.
+    /// Applies a wake entry: calls the state machine's `wake` if its timer is due. The check is needed because an earlier wake entry may have fired
+    /// the timer already.
+    ///
+    /// The next wake time is stored as the entry's reply. Replies are part of the state hash, so the nodes detect it if their timers differ.
     fn wake(&mut self) {
         let is_due = self.machine.wake_at_ms().is_some_and(|at| at <= self.timestamp_ms);
         if is_due || planted::is(Bug::WokenWithoutTimer) {

@@ -104,7 +104,7 @@ impl<T> Callers<T> {
         self.due.insert((tick, number));
     }
 
-    /// The next request that must be sent now. It is not sent again without another call of `send_at`.
+    /// Removes the earliest request that is due at `tick` from the send schedule, and returns its number. For a retry, the request must be scheduled again.
     pub(crate) fn next_to_send(&mut self, tick: u64) -> Option<u64> {
         self.due.first().filter(|(at, _)| *at <= tick)?;
         self.due.pop_first().map(|(_, number)| number)
@@ -129,7 +129,7 @@ impl<T> Callers<T> {
         wanted.map(|(number, _)| *number).collect()
     }
 
-    /// The next tick at which a caller reaches its timeout, or a request must be sent. Without a leader none can be sent.
+    /// The next tick at which a caller times out or a request is due to be sent. If no leader is known, only the timeouts count.
     pub(crate) fn next_tick(&self, has_leader: bool) -> Option<u64> {
         let due = self.due.first().filter(|_| has_leader).map(|(at, _)| *at);
         due.into_iter().chain((self.len > 0).then_some(self.expiry)).min()

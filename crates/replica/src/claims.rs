@@ -1,5 +1,5 @@
-//! Checks of messages from peers, before the replica uses them. `quorate_core` checks the messages of the Raft protocol. A message that no
-//! correct peer sends changes nothing, and the runtime closes the connection to its sender.
+//! Validates messages from peers before the replica uses them. The replica ignores an invalid message, and the runtime closes the connection to its
+//! sender. Messages of the Raft protocol are validated in `quorate_core`.
 
 use quorate_core::planted::{self, Bug};
 use quorate_core::types::NodeId;

@@ -46,7 +46,8 @@ pub struct ReplicaConfig {
     /// How far the leader's applier may be behind, in committed entries. Beyond that, the leader refuses proposals as `Overloaded`. Heartbeats
     /// and replication continue.
     pub apply_lag_len_max: u64,
-    /// A snapshot is due when the log since the last one has at least this many bytes, and at least as many as the last snapshot.
+    /// A snapshot is due when the log has grown by this many bytes since the last snapshot. If the last snapshot is larger than this value, the log
+    /// must grow by the size of that snapshot instead.
     pub snapshot_log_bytes_min: u64,
     /// A snapshot is due after this many new entries, provided that their total size is at least a quarter of the last snapshot's size.
     pub snapshot_entries_min: u64,

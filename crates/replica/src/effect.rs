@@ -40,7 +40,7 @@ pub enum Effect {
     },
     /// Read entries back from the log, without blocking the runtime. Then feed `Input::Fetched`.
     Fetch {
-        /// Why the entries are read. The runtime copies this value into `Input::Fetched`.
+        /// The purpose of this read from the log. The runtime copies this value into `Input::Fetched`.
         purpose: FetchPurpose,
         /// The index of the first entry to read.
         from: Index,
@@ -49,8 +49,8 @@ pub enum Effect {
         /// The most bytes of entries to read. At least one entry is read.
         bytes_max: usize,
     },
-    /// Take a snapshot after all batches that were handed over before. It is written while more entries are applied. When it is durable, feed
-    /// `Input::SnapshotTaken`; after an error, `Input::SnapshotFailed`.
+    /// Take a snapshot of the state machine after all earlier batches are applied. Write the snapshot to disk while further entries are applied. When
+    /// the snapshot is durable, pass `Input::SnapshotTaken` to the replica. After an error, pass `Input::SnapshotFailed` instead.
     TakeSnapshot {
         /// The present term of the node.
         term: Term,
@@ -70,7 +70,7 @@ pub enum Effect {
     },
     /// Read a piece of a snapshot for a peer, without blocking the runtime. Then feed `Input::PieceRead`.
     ReadPiece {
-        /// The peer that requested the piece.
+        /// The peer that requested this piece of the snapshot file.
         to: NodeId,
         /// The last entry of the snapshot.
         last: EntryId,
@@ -104,8 +104,10 @@ pub enum Effect {
     /// The state of this node differs from that of other nodes. If a quorum agrees on another state, the node must stop at once with an error.
     /// Otherwise the difference is only reported.
     Diverged(Difference),
-    /// From now on, send a start number (the count of this node's starts) above `known` in handshakes, so that the peers accept this node again. The
-    /// node runs on an older copy of its data folder, and has durably recorded that it may lack entries.
+    /// From now on, send a start number greater than the field `known` in handshakes. The start number counts this node's starts.
+    ///
+    /// A peer has refused this node's start number as too low, because the node runs on an older copy of its data folder. The node may rejoin now,
+    /// because it has durably recorded that it may lack entries.
     StartAbove {
         /// The highest start number of this node that the refusing peer has seen.
         known: u64,
@@ -120,7 +122,7 @@ pub enum Effect {
     AnswerCluster {
         /// The ticket of the caller that gets the answer.
         ticket: Ticket,
-        /// The result of the cluster request.
+        /// The result of the leadership transfer or membership change.
         result: ClusterOutcome,
     },
     /// The recorded steps of a proposal with a trace context, for distributed tracing. The runtime may drop them.
@@ -148,7 +150,8 @@ pub struct Waiting {
     /// Whether the applier returns the outcome to the replica instead of answering a local caller. True for proposals that peers forwarded, and for
     /// the command that opens the node's own session.
     pub forwarded: bool,
-    /// The recorded steps of the proposal, if a local caller asked for them. The steps of forwarded proposals stay in the replica.
+    /// The proposal's trace so far (appended, committed and so on), if a local caller asked for a trace. Always `None` if `forwarded` is true; the
+    /// replica then keeps the trace itself.
     pub trace: Option<Box<Trace>>,
 }
 
@@ -157,7 +160,7 @@ pub struct Waiting {
 pub enum FetchPurpose {
     /// The entries are sent to a peer that needs older entries than those in memory.
     Peer(NodeId),
-    /// The entries repair the damaged log of a peer.
+    /// To send entries to a peer, so that the peer can repair its damaged log.
     Repair(NodeId),
     /// The entries are read for this node's own state machine to apply, for example after a restart.
     Apply,

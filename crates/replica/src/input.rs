@@ -122,7 +122,7 @@ pub enum Input {
     },
     /// A piece of a snapshot was read for a peer.
     PieceRead {
-        /// The peer that requested the piece.
+        /// The peer that requested this piece of the snapshot file.
         to: NodeId,
         /// The last entry that the snapshot covers.
         last: EntryId,
@@ -144,7 +144,7 @@ pub enum Input {
     PieceNoRoom,
     /// A received snapshot piece was invalid, or the complete snapshot does not match the description in its first piece.
     PieceRefused,
-    /// A connection to this peer was opened. The peer has accepted this node and its present start. Earlier messages may be lost.
+    /// A connection to a peer was opened. The peer has accepted this node and this node's current start number. Earlier messages may be lost.
     Linked {
         /// The peer that accepted the connection.
         peer: NodeId,

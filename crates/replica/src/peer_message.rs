@@ -112,7 +112,7 @@ pub enum ForwardAnswer {
         /// The timestamp that the leader would give to a new entry now, in milliseconds since 1970.
         time_ms: u64,
     },
-    /// The answer to an operator's request about the cluster.
+    /// The answer to an operator's request for a leadership transfer or a membership change.
     Cluster(ClusterOutcome),
     /// The node does not lead, or has lost the leadership after it had appended the proposal. The outcome is unknown: ask the next leader, with the
     /// same request id.

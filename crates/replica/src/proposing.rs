@@ -174,8 +174,8 @@ impl Replica {
         }
     }
 
-    /// Called while no leader is known. If this node cannot become the leader, proposals that were never sent are refused at once. A removed node
-    /// will not hear of a later leader either, so it also ends the proposals that were sent, with an unknown outcome.
+    /// Called while no leader is known. If this node has a full disk or was removed from the cluster, its unsent proposals are refused at once. If
+    /// this node was removed, its sent proposals also fail, with an unknown outcome: no leader will answer them.
     fn refuse_unsent(&mut self) {
         let removed = self.is_removed();
         if !removed && !self.raft.must_not_lead() {

@@ -91,7 +91,8 @@ impl Replica {
         }
     }
 
-    /// A node that has a full disk or was removed receives no new entries. It refuses reads that need new entries at once, not after their timeout.
+    /// Immediately refuses the reads that need new log entries, if this node has a full disk or was removed. Such a node receives no new entries, so
+    /// these reads would only time out.
     pub(crate) fn refuse_starved_reads(&mut self) {
         if self.reads.len(false) == 0 {
             return;

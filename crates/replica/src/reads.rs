@@ -22,7 +22,7 @@ pub(crate) struct Reads {
     requests: BTreeMap<u64, ReadRequest>,
     /// Local reads with a read index. They wait for the applier.
     confirmed: BTreeMap<Index, Vec<Read>>,
-    /// The number of local reads, and of reads of peers.
+    /// The number of unanswered reads: `[from local callers, from peers]`.
     lens: [usize; 2],
     /// No read reaches its timeout before this tick.
     expiry: u64,
@@ -53,8 +53,10 @@ impl Reads {
         self.lens[usize::from(of_peers)]
     }
 
-    /// Queues a read. A read from a peer cancels this node's retry pause (`not_before`). The peer already pauses before it retries, so a second pause
-    /// here is not needed.
+    /// Queues a read.
+    ///
+    /// After a refused read index request, this node pauses before it sends the next request. A read from a peer ends that pause, because the peer
+    /// makes its own pause after a refusal.
     pub(crate) fn push(&mut self, read: Read) {
         let is_first = self.lens == [0, 0];
         self.expiry = if is_first { read.deadline } else { self.expiry.min(read.deadline) };

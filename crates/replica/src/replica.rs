@@ -84,8 +84,8 @@ pub struct Replica {
     pub(crate) timer: Timer,
     /// The peers that have accepted a connection from this process, each with the start number that this node sent in that handshake.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// A peer refuses this node if it has seen a newer start of the node. The node then marks its data folder as outdated. This field holds the
-    /// highest start number that has caused such a mark.
+    /// The highest start number for which this node has marked its data folder as outdated. The number comes from a peer that refused the connection
+    /// because it had seen a newer start of this node.
     marked_for: u64,
     /// Unanswered requests of operators.
     pub(crate) operators: Callers<ClusterCall>,
@@ -333,11 +333,11 @@ impl Replica {
     /// on an older copy of its data folder, or a second process has started on a copy.
     ///
     /// 1. On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged.
-    /// 2. Once the mark is on disk, the node acts on the next refusal. If the peer accepted this process earlier, a second process has replaced this
-    ///    process, so this process stops. Otherwise this process takes a start number above `known`.
+    /// 2. The node acts on a further refusal if the mark is on disk, or if the node has caught up since it set the mark for this `known`. If the peer
+    ///    accepted this process earlier, this process stops, because a second process has replaced it. Otherwise this process takes a start number
+    ///    above `known`.
     ///
-    /// The mark is cleared when the node catches up with the leader. A later refusal with the same `known` still leads to step 2. Otherwise the node
-    /// could repeat step 1 forever.
+    /// Catching up with the leader clears the mark. So if step 2 always required the mark, the node could repeat step 1 forever.
     fn on_older_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;

@@ -20,8 +20,10 @@ use crate::shared_map::{SharedMap, SharedQueue};
 pub struct SessionLimits {
     /// The most open sessions. Above this limit, the least recently used session is closed.
     pub sessions_len_max: usize,
-    /// How many ids of closed sessions are remembered, to prevent their reopening. Above this limit, the oldest id is dropped. No request of a
-    /// session may still be in flight when its id is dropped, so choose this limit and [`SessionLimits::sessions_len_max`] large enough.
+    /// How many ids of closed sessions are remembered, to prevent their reopening. Above this limit, the oldest id is dropped.
+    ///
+    /// Choose this limit so large that an id is dropped only after all requests of its session have arrived. A larger
+    /// [`SessionLimits::sessions_len_max`] also helps, because sessions are then closed later.
     pub forgotten_len_max: usize,
     /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest sequence is evicted.
     pub session_replies_len_max: usize,

@@ -58,7 +58,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             }
             self.len += 1;
             if chunk.len() > CHUNK_LEN_MAX {
-                // Split the chunk at three quarters: keys mostly arrive in ascending order, so the upper chunk needs more free space.
+                // This chunk of the map is too long. Split it at three quarters, not in the middle: new map keys mostly arrive in ascending order, so
+                // the upper part needs more free space.
                 let upper = chunk.split_off(CHUNK_LEN_MAX * 3 / 4);
                 chunk.shrink_to_fit();
                 assert!(!chunk.is_empty() && !upper.is_empty(), "both parts of a full chunk hold something");
@@ -230,7 +231,7 @@ mod tests {
         }
     }
 
-    /// No command is applied while the session tables are cloned, so a clone must copy only references to chunks, not entries.
+    /// Cloning the session tables blocks the applier, so it must be fast. A clone must copy only references to the chunks of a table, not the entries in them.
     #[test]
     fn a_copy_shares_all_chunks_and_a_change_copies_one() {
         let (mut map, mut queue) = (SharedMap::default(), SharedQueue::default());

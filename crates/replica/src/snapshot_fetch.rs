@@ -15,7 +15,7 @@ use crate::config::ReplicaConfig;
 #[derive(Debug, Default)]
 pub(crate) struct Fetcher {
     pub(crate) fetch: Option<Fetch>,
-    /// No transfer starts before this tick, because the disk was full.
+    /// The disk was full, so this node starts no snapshot transfer before this tick.
     pub(crate) not_before: u64,
 }
 
@@ -33,7 +33,8 @@ pub(crate) struct Fetch {
     come: u64,
     /// Snapshot pieces that wait for an earlier piece to arrive, by piece number. Invariant: each piece was requested.
     parked: BTreeMap<u64, Bytes>,
-    /// The number of the next snapshot piece to request. Invariant: `come <= asked <= stored + snapshot_window_len`.
+    /// The number of the next snapshot piece to request. Invariant: all pieces that have arrived are below this number, and at most
+    /// `snapshot_window_len` pieces are requested but not yet stored.
     asked: u64,
     /// The tick at which the retry timer was last restarted: when the transfer began, a piece was stored, or missing pieces were requested again.
     heard_tick: u64,

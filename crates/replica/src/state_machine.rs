@@ -87,7 +87,7 @@ pub struct Context {
     pub timestamp_ms: u64,
     /// The user or system that sent the proposal, if the proposal names it.
     pub actor: Option<String>,
-    /// The request id, if the caller gave one. Ids that a node has generated are not shown. `Display` prints it.
+    /// The request id that the caller gave. `None` if the caller gave no id, even if a node generated an id for the proposal.
     pub request_id: Option<RequestId>,
     /// The feature level of the cluster at this entry, equal on all nodes. It rises when all members understand a higher one, and never falls.
     pub level: u16,

@@ -110,7 +110,7 @@ impl Replica {
         }
     }
 
-    /// Handles the result that the local Raft core reports for a cluster request.
+    /// Handles the result that the local Raft core reports for a leadership transfer or a membership change.
     pub(crate) fn on_cluster_end(&mut self, number: u64, end: ClusterEnd) {
         let result = match end {
             ClusterEnd::Done { node } => Ok(node),

@@ -272,7 +272,8 @@ mod tests {
         String::from_utf8_lossy(&tokio::join!(server, client).0).into_owned()
     }
 
-    /// Regression test: a revoked operator could give itself a new token, with a request whose body it had held back.
+    /// Regression test. An operator sent the headers of a request for a new token, was revoked, and then sent the body. The server wrongly accepted
+    /// the request, so the operator regained access.
     #[tokio::test]
     async fn a_body_that_arrives_after_the_revocation_is_refused() {
         let body = [r#"{"roles":["operator"]}"#];

@@ -61,8 +61,8 @@ impl Caller {
             RequestId::Key(key) => {
                 let mut own = format!("{}:", hex(&self.hash(b"key")[..8])).into_bytes();
                 own.extend_from_slice(&key);
-                // `own` has two parts: a prefix that identifies the caller, and the idempotency key. An instance's history shows `own`, so keep it
-                // readable unless it is too long.
+                // The new key is the idempotency key with a prefix that identifies the caller. An instance's history shows the new key, so it should
+                // stay readable. Replace it by its hash only if it is too long.
                 let fits = own.len() <= KEY_BYTES_MAX;
                 RequestId::Key(Bytes::from(if fits { own } else { hex(&Sha256::digest(&own)).into_bytes() }))
             }

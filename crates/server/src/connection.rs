@@ -101,7 +101,7 @@ impl Connection {
         Connection { budget, access, state: Mutex::new(state) }
     }
 
-    /// Creates an empty memory reservation on this connection.
+    /// Creates a memory reservation for this connection's requests and answers. The reservation starts at 0 bytes.
     pub(crate) fn hold(self: &Arc<Self>) -> Held {
         Held { connection: Arc::clone(self), bytes: 0 }
     }

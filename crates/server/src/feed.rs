@@ -116,8 +116,8 @@ async fn page(app: &App, place: Place, filter: &EventFilter) -> Result<FeedPage,
 }
 
 impl App {
-    /// Returns the hash that identifies this cluster's change feed; each feed position contains it. Returns 0 if the feed has not started.
-    /// It is computed from the cluster id and the feed's start time.
+    /// Returns a hash of the cluster id and the change feed's start time, or 0 if the feed has not started. The hash identifies this cluster's feed
+    /// and is part of each feed position.
     pub(crate) async fn feed_word(&self) -> u32 {
         if let Some(word) = self.feed_word.get() {
             return *word;

@@ -211,7 +211,7 @@ impl Caller {
         Ok(request)
     }
 
-    /// Sends a request to the HTTP interface. Returns the problem if there is one, and the body.
+    /// Sends a request to the HTTP interface. Returns the error that the response reports, if any, and the response body.
     async fn ask(&self, method: Method, uri: &str, body: String) -> Result<(Option<Problem>, Bytes), Status> {
         let request = self.request(method, uri, Body::from(body))?;
         let answer = admission::answer(&self.app, &self.connection, request).await;
@@ -231,7 +231,7 @@ impl Caller {
     }
 }
 
-/// A stream of answers.
+/// The response stream of a streaming gRPC method.
 type Stream<T> = ReceiverStream<Result<T, Status>>;
 
 async fn propose_all(
@@ -387,7 +387,8 @@ fn read_objects(value: &mut Value) -> Result<(), Status> {
     match value {
         Value::Array(items) => items.iter_mut().try_for_each(read_objects),
         Value::Object(fields) => fields.iter_mut().try_for_each(|(name, value)| {
-            // Only `context` and `data` are parsed as JSON. `definition` stays a string, because it becomes the request body.
+            // In a protobuf request, the fields `context` and `data` are strings that contain JSON, so parse them. Do not parse the field
+            // `definition`: its text is passed on unchanged, as the body of the HTTP request.
             if !OBJECTS[..2].contains(&name.as_str()) {
                 return read_objects(value);
             }

@@ -63,7 +63,8 @@ pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetHook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("hooks need", FEED_LEVEL).await?;
-    // Call `app.place` even if the client gave no start position (`from`). The call also starts the change feed, which must happen before `feed_word` below.
+    // Call `app.place` even if the client gave no start position, because the call also starts the change feed if necessary. The code below needs the
+    // hash that identifies the feed, and only a started feed has that hash.
     let place = app.place(from).await?;
     let place = from.map(|_| place);
     let cluster = app.feed_word().await;

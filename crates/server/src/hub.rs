@@ -24,7 +24,7 @@ struct Readers {
     is_running: bool,
     /// All events up to this position in the change feed have been distributed to the readers.
     through: Place,
-    /// Readers of one instance, by machine and id.
+    /// The feed subscriptions that watch a single instance, by machine name and instance id.
     of_instances: HashMap<(String, String), Vec<Subscription>>,
     others: Vec<Subscription>,
 }
@@ -123,8 +123,8 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
         let (filter, from) = (Arc::clone(&everything), after);
         let read = move |registry: &Registry| {
             let from = from.or(registry.feed_end())?;
-            // If the feed has evicted events before this task read them, skip to the end of the feed. This task then unsubscribes all readers. Each
-            // reader detects the gap when it reads the feed directly.
+            // If the feed has evicted events before the hub read them, skip to the end of the feed. The code below then unsubscribes all readers. An
+            // unsubscribed reader reads from the state machine instead, and detects the gap there.
             let page = registry.feed_after(from, &filter, PAGE_LEN);
             let end = registry.feed_end()?;
             Some((from, page.unwrap_or(FeedPage { events: Vec::new(), through: end })))

@@ -1,14 +1,27 @@
-//! quorate-server: the HTTP interface of a node of declared machines.
+//! quorate-server: the HTTP interface of a node that runs declared state machines.
 //!
 //! This crate translates between HTTP and the node. It decides nothing: the replicated registry decides about commands, and `quorate-api` defines the
 //! status codes.
 //!
 //! *Knows nothing of* consensus, the log, how definitions are evaluated, or the command line.
 //!
-//! Reading order: `routes.rs` (the table of routes), `call.rs` (one request and its limits), `proposals.rs` (a proposal), `problem.rs` (errors),
-//! `admission.rs` (the checks of every request), `access.rs` (principals and roles), `rules.rs` (operators and host names), `connection.rs` (the memory of clients), `accept.rs` and `server.rs` (connections, start and stop),
-//! `lines.rs` and `stream.rs` (many proposals and long answers), `feed.rs` and `hub.rs` (readers of changes), `hooks.rs`,
-//! `proto.rs` and `grpc.rs` (gRPC), `openapi.rs`, `config.rs` and `settings.rs` (settings), `traces.rs` and `log.rs` (traces and the log of the program).
+//! Reading order:
+//!
+//! - `routes.rs`: the table of routes
+//! - `call.rs`: one request and its limits
+//! - `proposals.rs`: a proposal
+//! - `problem.rs`: errors
+//! - `admission.rs`: the checks of every request
+//! - `access.rs`: principals and roles
+//! - `rules.rs`: operators and host names
+//! - `connection.rs`: memory limits for connections
+//! - `accept.rs`, `server.rs`: connections, start and stop
+//! - `lines.rs`, `stream.rs`: batches of proposals, streamed answers
+//! - `feed.rs`, `hub.rs`, `hooks.rs`: the change feed and hooks
+//! - `proto.rs`, `grpc.rs`: gRPC
+//! - `openapi.rs`: the OpenAPI document
+//! - `config.rs`, `settings.rs`: settings
+//! - `traces.rs`, `log.rs`: tracing and logging
 
 mod accept;
 mod access;

@@ -135,7 +135,8 @@ impl Intake {
         true
     }
 
-    /// Converts a batch line into a command and its headers, including the request id. The inner error is a rejection.
+    /// Converts one line of a batch request into a command. Also returns the batch's headers, with the request id of this line. Returns `Ok(Err(_))`
+    /// if validation rejects the command.
     fn command(&self, line: BatchLine) -> Result<Result<(Command, WriteHeaders), Rejection>, Failure> {
         let id = match (&line.key, &line.request) {
             (None, None) => None,

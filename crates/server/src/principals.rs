@@ -90,8 +90,10 @@ fn first_operator(call: &Call) -> String {
     )
 }
 
-/// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes. `operates` is true if the principal has the
-/// `operator` role after the change. It is also true for a change of a key, which leaves the roles unchanged.
+/// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes.
+///
+/// `operates` tells whether the principal has the `operator` role after the change. Exception: if only the principal's public key changes, always
+/// pass true. That skips the check that the cluster still has an operator.
 async fn submit(
     app: &App,
     call: &Call,

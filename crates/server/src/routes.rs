@@ -672,8 +672,8 @@ pub(crate) mod tests {
             Request::get("/v1/watch").header("authorization", "Bearer p0").body(Body::empty()).unwrap();
         let feed = answer(&guarded.app, &Arc::new(connection), watch).await;
         assert_eq!(feed.status(), 200);
-        // Keep sending requests while the other nodes stop. The remaining node then has no leader, so it must soon refuse the token, even if the
-        // token is in constant use.
+        // Stop the other nodes, and keep sending requests with the same bearer token. Without a leader, the remaining node cannot know whether the
+        // token was revoked. So it must soon refuse the token, even though the token is in constant use.
         let stop = async {
             for server in servers {
                 server.shutdown().await;

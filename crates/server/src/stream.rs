@@ -23,7 +23,7 @@ pub(crate) struct Parts {
     pub(crate) parts: mpsc::Receiver<io::Result<Bytes>>,
     /// The number of bytes that are still to be sent. `None`: the answer ends when the sender is dropped.
     pub(crate) left: Option<u64>,
-    /// Keeps the request registered as open on its connection. `None` after the last chunk.
+    /// This guard keeps the HTTP request registered as open on its connection. `None` after the last chunk of the response body.
     pub(crate) exchange: Option<Exchange>,
     /// The time limit for the client to read one chunk.
     pub(crate) patience: Duration,

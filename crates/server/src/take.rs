@@ -32,8 +32,8 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let (line, actor) = (app.lines.of(&machine, &take.state), call.write_headers()?.actor);
     // A `take` call may make several proposals. Their request ids are derived from the call's request id, so a retry of the call uses the same ids.
     //
-    // If this call may be a retry (`is_repeated`), it starts by proposing with those ids. For an id that was already used, the cluster returns the
-    // stored reply. That reply may contain an instance that this client has already taken.
+    // If this call may be a retry (`is_repeated`), it proposes at once, without waiting for an available instance. An earlier attempt may have taken
+    // an instance already. The cluster then returns the stored reply, so the client still gets that instance.
     let (waits, first) = (!wait.is_zero(), call.number::<u64>("after")?);
     let is_repeated = call.write_headers()?.request_id.is_some()
         && (first.is_none() || call.header(QUORATE_AGE_MS)? != Some("0"));

@@ -1,4 +1,4 @@
-// The view of the cluster: its nodes, the leader, and how fast it answers. `quorate dev` can also kill its nodes.
+// The console's cluster page. It shows the nodes, the leader and the commit latency. Under `quorate dev`, the user can also kill nodes from this page.
 
 import { ask, dev, follow, pause } from "./api.js";
 import { chart, instanceLink, machineLink, main, make, milliseconds, number, put, section, table, tell, time } from "./parts.js";

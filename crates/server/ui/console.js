@@ -81,7 +81,8 @@ function navigate() {
     else link.removeAttribute("aria-current");
   }
   const view = views[name];
-  // The URL must supply all parameters of the view function except the first two (`signal` and `repeat`).
+  // `view` draws the page. Its first two arguments come from this function, and the others come from the URL. Show an error if the page is unknown or
+  // the URL lacks an argument.
   if (!view || rest.length < view.length - 2 || rest.includes("")) {
     return main.replaceChildren(section("This page does not exist", make("p", {}, "The address has a mistake: ", make("a", { href: "#/" }, "to the cluster"), ".")));
   }

@@ -73,7 +73,7 @@ impl Page {
     }
 }
 
-/// The text of a new corpus file for a failed run. The description of the bug is left empty.
+/// Returns the text of a new corpus file, which keeps a failed run as a regression test. The description of the bug is left empty.
 pub fn new_page(recipe: &Recipe, ended: &Ended, commit: &str, date: &str) -> String {
     let kind = match ended.exit_code() {
         10 => "panic",

@@ -48,7 +48,7 @@ pub(crate) fn count_fact(scene: &mut Scene, fact: &Fact) {
     }
 }
 
-/// The name of the counter for the result of an operator's request.
+/// An operator has requested a leadership transfer or a membership change. Returns the name of the counter that counts this `result`.
 pub(crate) fn describe_answer(is_transfer: bool, result: &ClusterOutcome) -> &'static str {
     match result {
         Ok(_) if is_transfer => "transfer: another leads",

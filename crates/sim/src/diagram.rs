@@ -117,7 +117,7 @@ fn head(nodes: usize) -> String {
     format!("{:TIME_WIDTH$}{names}", "")
 }
 
-/// An empty row: only the vertical line of each node.
+/// An empty row of the sequence diagram: only one `|` for each node.
 fn lines(nodes: usize) -> String {
     (1..=nodes).map(|_| format!("{:<COLUMN_WIDTH$}", "|")).collect()
 }

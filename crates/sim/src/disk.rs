@@ -45,7 +45,7 @@ pub enum Fault {
     BitFlip,
     /// A write goes to another sector of the file; the right sector keeps its old bytes.
     Misdirect,
-    /// A read returns the bytes of other sectors of the file.
+    /// An injected fault: a read returns bytes from a random sector of the file instead of the requested bytes.
     MisdirectRead,
     /// A write stores only its first sectors, and then fails.
     ShortWrite,

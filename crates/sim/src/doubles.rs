@@ -19,7 +19,7 @@ pub(crate) struct Connections {
     pub(crate) newer_from: u64,
     /// The peers that are connected to the newer of two processes with the same node id. All other peers are connected to the older process.
     pub(crate) moved: BTreeSet<NodeId>,
-    /// Two processes run with the same node id. The newer process cannot reach these peers until the time `reached_us`.
+    /// The peers that the newer of two processes with the same node id cannot reach until the time `reached_us`.
     pub(crate) unreached: BTreeSet<NodeId>,
     /// The virtual time, in microseconds, at which the peers in `unreached` become reachable.
     pub(crate) reached_us: u64,
@@ -39,8 +39,8 @@ impl Doubles {
             .is_none_or(|links| links.moved.contains(&peer) == (life.number >= links.newer_from))
     }
 
-    /// Whether the node process `life` can reach `peer`. The result is false only if a node runs twice by mistake, and its newer process cannot reach
-    /// `peer` yet. Network partitions are not checked here.
+    /// Returns false if two processes run with the same node id, `life` identifies the newer one, and that process cannot reach `peer` yet. Otherwise
+    /// returns true, even during a network partition.
     pub(crate) fn reaches(&self, life: Life, peer: NodeId, now_us: u64) -> bool {
         self.0.get(&life.node).is_none_or(|links| {
             life.number < links.newer_from || now_us >= links.reached_us || !links.unreached.contains(&peer)

@@ -98,7 +98,7 @@ pub enum Work {
     LogWrite,
     /// The sync of the log worker returns.
     LogSync,
-    /// The log looks up the positions of entries that the replica wants to read back.
+    /// The replica has requested log entries from the disk. In this step, the node looks up their positions in the log files.
     FetchPlan(Fetch),
     /// The node reads log entries from its disk, because the replica has requested them.
     FetchRead {

@@ -91,8 +91,8 @@ impl Faults {
         if self.act(scene, members, class, anyone, target) {
             scene.count(class.name());
         }
-        // Links stay cut until they are healed, so half of the faults schedule a `Heal` event. The fault `Class::Ambush` needs no such event, because
-        // it heals the links itself.
+        // Cut links stay cut until they are healed. Schedule a `Heal` event with a probability of 50%. Skip this for the fault `Class::Ambush`, which
+        // heals its own links.
         if class != Class::Ambush && self.rng.chance(500) {
             let lasts_us = 1 + self.rng.exponential(scene.profile.faults.pause_us);
             scene.after(lasts_us, Event::Heal);
@@ -411,8 +411,8 @@ impl Faults {
     fn make_answers_late(&mut self, scene: &mut Scene, anyone: NodeId, leader: NodeId) {
         let timeout_us = scene.profile.limits.election_timeout_ticks * TICK_US;
         let comes_back = self.rng.chance(500);
-        // `extra_us` delays all messages to the leader. A leader steps down after one election timeout without responses. So if the leader must keep
-        // its role (`!comes_back`), `extra_us` must be shorter than that timeout.
+        // `extra_us` delays all messages to the leader. A delay above one election timeout can make the leader step down. The `else` branch avoids
+        // this with a shorter delay.
         let extra_us = if comes_back {
             self.rng.between(timeout_us / 2, 3 * timeout_us)
         } else {
@@ -433,8 +433,8 @@ impl Faults {
         scene.after(extra_us, Event::Overthrow { by: leader, unheard: None });
     }
 
-    /// Gives the leader a long log that conflicts with the cluster's log: isolates it, and sends it more writes than the other nodes get. A snapshot
-    /// that the old leader receives later may then end at an index that its log holds with a different term.
+    /// Gives the leader a long log that conflicts with the cluster's log: isolates the node, and sends it more writes than the other nodes get. The
+    /// node may later receive a snapshot whose last entry conflicts with an entry in this log (same index, different term).
     fn grow_foreign_log(
         &mut self,
         scene: &mut Scene,

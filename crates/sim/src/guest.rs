@@ -1,5 +1,5 @@
-//! Runs a user's state machine (the guest) in the simulator. Commands, replies and states become bytes here, so the rest of the
-//! simulator needs no type parameter. A run without a guest pays one comparison for each command.
+//! Runs a user's state machine (the guest) in the simulator. Commands, replies and states become bytes here, so the rest of the simulator needs no
+//! type parameter.
 
 use std::fmt;
 use std::io;
@@ -35,7 +35,7 @@ impl Invitation {
 /// Makes a fresh state machine, or restores one from a snapshot. Also returns the time of its next timer.
 pub(crate) type MakeMachine = dyn Fn(Option<&[u8]>) -> io::Result<(Machine, Option<u64>)> + Send + Sync;
 
-/// A user's state machine, as a function that applies an encoded command. With `None` it calls `wake`.
+/// A user's state machine, as a function that applies an encoded command. If the command is `None`, the function calls the state machine's `wake` instead.
 pub(crate) type Machine = Box<dyn FnMut(&Context, Option<&Bytes>) -> Done + Send>;
 
 /// The result of applying one command to the user's state machine.
@@ -77,7 +77,7 @@ pub(crate) struct Guest {
 /// The record of one command on the user's state machine: the reply, and the state afterwards.
 #[derive(Clone, Debug)]
 pub(crate) struct Told {
-    /// The context of the log entry that carried the command.
+    /// The `Context` that the state machine received with the command: entry id, timestamp and other data of the log entry.
     pub(crate) context: Context,
     /// The encoded command; `None` for a call of `wake`.
     pub(crate) command: Option<Bytes>,

@@ -7,8 +7,9 @@ use quorate_sim::check::linearizable::random::{self, Shape};
 use quorate_sim::check::linearizable::search::{Verdict, judge};
 use quorate_sim::rng::Rng;
 
-/// Runs the linearizability checker for ten seeds, starting at `from`. For each seed, it checks a valid history, then forges an answer and checks the
-/// history again. `watch` returns elapsed milliseconds.
+/// Runs and times the linearizability checker for ten seeds, starting at `from`. The argument `watch` is a clock in milliseconds.
+///
+/// For each seed, the checker must accept a valid history. It then runs again with one answer falsified; this second run is only timed.
 pub(crate) fn judge_large(shape: Shape, from: u64, watch: impl Fn() -> u64) -> ExitCode {
     println!("{shape:?}");
     let (mut slowest, mut wrong, mut undecided) = (0, 0, 0);

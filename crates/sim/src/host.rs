@@ -126,6 +126,6 @@ impl<T: Codec> Codec for Carried<T> {
     }
 }
 
-/// Marks an encoded command or reply that includes a part for the user's state machine. The mark comes first in the encoding. An encoding without
-/// that part starts with a client id or a term, which never has this value.
+/// The first 8 bytes of an encoded command or reply that also carries bytes for the user's state machine. All other commands and replies start with a
+/// client id or a term, which never equals `MARK`.
 const MARK: u64 = u64::MAX;

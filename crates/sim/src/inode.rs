@@ -59,7 +59,7 @@ struct Replaced {
     offset: usize,
     /// The bytes that the change overwrote. They come from `Contents::bytes`, which may omit the zeros at the end of the file.
     bytes: Vec<u8>,
-    /// How many bytes of the file were stored in memory before the change.
+    /// The length of `Contents::bytes` before the write or resize. It may be less than the file's length, because trailing zeros need not be stored.
     kept: usize,
     /// The length of the file before the change.
     len: usize,
@@ -159,7 +159,7 @@ impl Inode {
         }
     }
 
-    /// Stores the file's durable content as a separate copy, instead of deriving it from the current content.
+    /// Stores a copy of the file's durable content in `self.durable`. Without this copy, the durable content is computed by undoing the unsynced changes.
     fn keep_apart(&mut self) {
         self.durable = Some(self.on_disk().into_owned());
     }

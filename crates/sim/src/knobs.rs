@@ -8,7 +8,7 @@ use crate::profile::{Faults, Limits, Profile};
 pub struct Knob {
     /// The name of the setting in the option `--knobs`.
     pub name: &'static str,
-    /// A `Profile` holds all settings of a simulator run. `take(to, from)` copies only the setting called `name` from one profile to the other.
+    /// A function that copies this one setting from its second argument to its first. Each argument holds all settings of a simulator run.
     take: fn(&mut Profile, &Profile),
     /// Compares two profiles (the settings of two runs). Returns true if this setting has the same value in both.
     same: fn(&Profile, &Profile) -> bool,

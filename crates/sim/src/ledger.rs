@@ -95,8 +95,8 @@ impl Ledger {
         self.fingerprint
     }
 
-    /// The number of records about the test machine `jobs`. There is one record for each command to that machine, and one for each log entry that
-    /// fired timeouts.
+    /// The number of records that `observed_from(0)` returns. The simulator keeps them to check the test state machine `jobs`: one for each job
+    /// command, and one for each log entry that fired timeouts.
     pub fn observed_len(&self) -> usize {
         self.observed.len()
     }
@@ -265,8 +265,9 @@ fn client(source: &mut dyn io::Read) -> io::Result<u32> {
 }
 
 impl Append {
-    /// Describes this append for the trace, for example `append c1:4`. If the append also carries a command for a declared machine, the text includes
-    /// that command if it is a creation, a proposal or a command for the test machine `jobs`.
+    /// Describes this command for the trace. For example, `append c1:4` means that client 1 appends the value 4 to a list.
+    ///
+    /// The text also shows `self.command` if it is a `Create`, a `Propose`, or a command for the test machine `jobs`.
     pub fn in_words(&self) -> String {
         let value = match self.client {
             SHARED => format!("append c{}:{} to the shared list", self.value >> 32, self.value & 0xffff_ffff),

@@ -18,7 +18,7 @@ pub(crate) fn level_max(life: Life, profile: &Profile) -> Level {
     Level { engine: after(drawn / 4 % 4), machine: after(drawn % 4) }
 }
 
-/// Counts a change of the feature level by an applied batch. Returns true if the node must stop because its binary is too old.
+/// Updates the run's feature level statistics after `node` has applied a batch. Returns true if the node must stop because its binary is too old.
 pub(crate) fn count(scene: &mut Scene, node: NodeId, raised: bool, too_new: Option<LevelTooNew>) -> bool {
     if let Some(too_new) = too_new {
         scene.mark(node, || format!("stops: {too_new}"));

@@ -55,8 +55,8 @@ pub struct Member {
     paused_until_us: u64,
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
-    /// Whether the node's current disk may have faked a sync or returned wrong bytes. Unlike `Store::Lied`, this flag is also set if that fault
-    /// happens after the disk was wiped.
+    /// Whether the node's current disk may have faked a sync or returned wrong bytes. The field `store` does not always show this fault, because
+    /// `Store::Wiped` is never overwritten.
     disk_lied: bool,
     /// Whether the node is shut down permanently.
     retired: bool,
@@ -244,7 +244,7 @@ impl Member {
         self.running.as_ref().is_some_and(|running| running.knows(peer))
     }
 
-    /// Stops the node's tick clock until `since_us`. After that, the clock runs at `per_mille` thousandths of true time.
+    /// Pauses the node's tick clock. At the time `since_us`, the clock resumes at `per_mille` thousandths of its normal speed.
     pub fn set_clock(&mut self, scene: &mut Scene, since_us: u64, per_mille: u64) {
         self.clock.set(scene.now_us, since_us, per_mille);
         if let Some(running) = &mut self.running {
@@ -442,7 +442,7 @@ impl Member {
         }
     }
 
-    /// An alarm of the node's clock rings.
+    /// Handles a scheduled wake-up. If the node has reached its next deadline, it receives the elapsed ticks.
     pub fn on_tick(&mut self, scene: &mut Scene, life: Life) {
         if let Some(running) = self.process(life).and_then(|process| process.running.as_mut()) {
             running.on_alarm(scene);

@@ -169,8 +169,9 @@ pub struct Network {
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// The time of the last connection reset on each link. Messages that were in flight at that time are lost.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
-    /// Detects messages from before a sender's restart. For each link: the start number of the sending process, and the send time
-    /// of the first message that arrived from that process.
+    /// Used to drop messages that were sent before the sender restarted. Each link has two values:
+    /// - The start number of the sender's current process.
+    /// - The send time of the first message that arrived from that process.
     heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     /// If set, the network drops all messages of this kind.
     filter: Option<MessageKind>,

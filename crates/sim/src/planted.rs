@@ -235,7 +235,7 @@ fn search(minutes: u64) -> Option<Catch> {
     None
 }
 
-/// Whether a golden script panics, or its output differs from the recorded output.
+/// Runs a scripted test scenario. Returns true if the run panics, or if its output differs from the expected output in `script`.
 fn differs(name: &str, script: &str) -> bool {
     assert!(script.contains("\n---\n"), "{name} has its output below it");
     catch_unwind(AssertUnwindSafe(|| golden::run(script))).map_or(true, |output| output != script)

@@ -186,7 +186,7 @@ impl Profile {
         let priorities = Vec::new();
         let is_busy = rng.chance(200);
         if is_busy {
-            // Under high load some entries are always uncommitted. Such a run is expensive, so it is kept short.
+            // Use a high load, to test with a log that always has uncommitted entries. High load is expensive to simulate, so the run is shorter.
             limits.client_pause_us = BUSY_PAUSE_US;
         }
         let lasts_us = if is_busy { BUSY_US } else { STANDARD_US };
@@ -367,8 +367,8 @@ impl Leases {
         Leases { drift_percent, without: if rng.chance(250) { rng.between(1, nodes) } else { 0 } }
     }
 
-    /// Draws the weight of the fault `Ambush`: 0 without leases, otherwise high in half of the runs. A separate random generator keeps
-    /// the other settings unchanged.
+    /// Chooses the relative frequency of the fault `Ambush`, which tests leases. The frequency is high in half of the runs with leases, and 0 in all
+    /// other runs. `rng` is a separate generator, so that this choice does not affect other random settings.
     fn draw_ambush(self, rng: &mut Rng) -> u64 {
         if self.drift_percent > 0 { half(rng, |rng| rng.between(5, 50)) } else { 0 }
     }
@@ -460,11 +460,12 @@ impl Faults {
 
 /// How many of 1,000 runs are calm: their only fault is that followers are down for a while.
 const CALM_PER_MILLE: u64 = 100;
-/// The mean duration of a sync in a calm run, in microseconds: long enough that entries wait for their commit most of the time.
+/// The mean fsync time in runs whose only faults are follower outages, in microseconds. It is so long that the log usually has uncommitted entries.
 const CALM_SYNC_US: u64 = 3_000;
 
-/// Some runs with `Profile::calm` (follower outages are the only fault) have high load. In those runs, `BUSY_PAUSE_US` is the mean pause of a client,
-/// and `BUSY_US` is the length of the fault phase. Both are in microseconds.
+/// Settings for high-load runs whose only faults are follower outages, in microseconds:
+/// - `BUSY_PAUSE_US`: the mean pause of a client.
+/// - `BUSY_US`: the length of the fault phase.
 const BUSY_PAUSE_US: u64 = 500;
 const BUSY_US: u64 = 12 * SECOND_US;
 
@@ -506,7 +507,7 @@ const SEGMENTS_BYTES: [u64; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 256 <<
 /// The snapshot thresholds from which a run chooses, in bytes of log entries. They range from a snapshot after each entry to no snapshots.
 const SNAPSHOTS_BYTES: [u64; 6] = [1, 1, 1 << 10, 4 << 10, 16 << 10, 1 << 40];
 
-/// The bounds on clock drift from which a run with leases chooses, in percent.
+/// The possible limits on clock drift, in percent. Each run with leases picks one of these limits.
 const DRIFTS_PERCENT: [u64; 6] = [1, 10, 10, 25, 50, 100];
 
 /// The smallest size of a snapshot piece, in bytes. With it even a small snapshot has many pieces.

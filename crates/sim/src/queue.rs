@@ -34,7 +34,7 @@ pub(crate) struct Queue {
     /// The number of the earliest time slot that the ring buffer covers.
     first: u64,
     ring: Vec<Vec<Scheduled>>,
-    /// A bitmap of the ring's non-empty slots.
+    /// A bitmap with one bit for each time slot of the ring buffer. The bit is set if the slot holds an event.
     filled: [u64; WORDS],
     later: BinaryHeap<Reverse<Scheduled>>,
 }
@@ -46,7 +46,7 @@ impl Queue {
         Queue { first: 0, ring, filled: [0; WORDS], later: BinaryHeap::new() }
     }
 
-    /// Adds an event. It must not be earlier than the last event that was removed.
+    /// Adds an event to the queue. The event's time must not be before the time of the last popped event.
     pub(crate) fn push(&mut self, scheduled: Scheduled) {
         assert!(scheduled.slot() >= self.first, "nothing is scheduled in the past");
         if scheduled.slot() < self.first + SLOTS {
@@ -109,7 +109,7 @@ impl Queue {
         if ahead != 0 {
             return Some(begin + ahead.trailing_zeros() as usize);
         }
-        // Search the following words of the bitmap `filled`, wrapping around. The last step returns to the starting word, to check its bits before `begin`.
+        // Search the rest of the bitmap `filled` for a set bit, 64 bits at a time, wrapping around. The search ends with the bits just before `begin`.
         (1..=WORDS).map(|step| (word + step) % WORDS).find_map(|word| {
             let bits = self.filled[word];
             (bits != 0).then(|| word * 64 + bits.trailing_zeros() as usize)

@@ -66,7 +66,7 @@ pub enum ResponseKind {
     Read {
         /// The index of the last entry that the state machine had applied when it served the read.
         saw: Index,
-        /// The length of the list that the client asked to read.
+        /// The result of the read: the length of the requested list. The test state machine stores lists of values.
         list_len: usize,
     },
 }

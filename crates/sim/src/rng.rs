@@ -66,8 +66,8 @@ impl Rng {
 
     /// A random number with roughly an exponential distribution and the given mean, computed with integers only. Never above 16 times the mean.
     pub fn exponential(&mut self, mean: u64) -> u64 {
-        // The number of leading zeros in a random word has a geometric distribution, the discrete form of the exponential
-        // distribution. Scale it by the half-life (`mean` * ln 2), and add a uniform random part to fill the gaps.
+        // The result is a random number of half-lives (one half-life is `mean` * ln 2). The whole part is the count of leading zeros in a random
+        // `u64`: each further zero is half as likely. The fractional part is uniformly random.
         let half_lives = u64::from(self.next_u64().leading_zeros()).min(20);
         let half_life = mean.saturating_mul(7) / 10;
         half_lives * half_life + self.below(half_life + 1)

@@ -75,7 +75,7 @@ pub(crate) struct Running {
     /// The pending operator requests, by ticket. The value is true for a leadership transfer, and false for a membership change.
     cluster_tickets: BTreeMap<Ticket, bool>,
     ticket_last: u64,
-    /// The numbers of reads already seen by the statistics: reads confirmed by the lease, and reads confirmed by a heartbeat round.
+    /// The replica's two read counters at the last update of the run's statistics: reads confirmed by the lease, and reads confirmed by a heartbeat round.
     reads_counted: (u64, u64),
     /// How many reads confirmed by heartbeat rounds have been checked.
     reads_checked: u64,
@@ -267,7 +267,7 @@ impl Running {
         }
     }
 
-    /// A client's request: gives it a ticket and puts it into the inbox.
+    /// Assigns a ticket to a client's request, and puts the request into the node's inbox.
     pub(crate) fn on_request(&mut self, scene: &mut Scene, request: Request) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
@@ -281,7 +281,7 @@ impl Running {
         self.take(scene, input);
     }
 
-    /// An operator's request: gives it a ticket and puts it into the inbox.
+    /// Assigns a ticket to an operator's request, and puts the request into the node's inbox.
     pub(crate) fn on_cluster(&mut self, scene: &mut Scene, request: ClusterRequest) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
@@ -391,7 +391,7 @@ impl Running {
             if line != self.status_line {
                 scene.line("", || line.clone());
                 let (now_us, node) = (scene.now_us, self.life.node);
-                // The line without its first word, which is the node's name.
+                // Remove the first word of the status line: it is the node's name.
                 let state = line.split_once(' ').map_or(line.as_str(), |(_, state)| state);
                 scene.trace.draw(|diagram| diagram.node(now_us, node, state.to_owned()));
                 self.status_line = line;

@@ -29,7 +29,8 @@ pub struct Scene {
     pub nodes: Vec<NodeId>,
     /// The member in whose name an attacker forges messages; `None` before the first attack.
     pub hostile: Option<NodeId>,
-    /// Whether a membership change has been requested. After that no disk is damaged, because the damage might hit too many of the final voters.
+    /// Whether a membership change has been requested. From then on the simulator damages no disk, because too many voters of the new membership
+    /// might be affected.
     pub members_change: bool,
     /// The simulated network between the nodes.
     pub network: Network,

@@ -24,7 +24,7 @@ pub struct Failure {
     pub at_us: u64,
     /// The planned end of the fault phase, in microseconds of virtual time.
     pub until_us: u64,
-    /// The number of events until the failure.
+    /// The number of simulator events that the run processed before it failed.
     pub events: u64,
 }
 

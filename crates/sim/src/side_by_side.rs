@@ -27,7 +27,7 @@ pub(crate) fn in_order<T: Send, B>(
                 // a number and did not run it, no later result would be consumed.
                 while !is_over() {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    // `send` fails if `take` has returned `Break`, because the receiver of the results is then dropped.
+                    // Stop if no runs are left, or if the result cannot be sent. Sending fails after the consumer of the results has stopped early.
                     if number >= count || sender.send((number, run(number))).is_err() {
                         return;
                     }

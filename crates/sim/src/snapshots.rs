@@ -1,5 +1,6 @@
-//! The snapshots of a running node. Taking, writing and finishing a snapshot are separate events, and so is each piece that is read
-//! for a peer or stored. The production code writes, checks and installs the snapshots.
+//! The snapshots of a simulated node. The production code writes, checks and installs them.
+//!
+//! Each step is a separate simulator event: taking a snapshot, writing it, making it durable, reading a piece for a peer, and storing a received piece.
 
 use std::io;
 

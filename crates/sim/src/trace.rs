@@ -36,7 +36,7 @@ impl Trace {
         self.mode != TraceMode::Off
     }
 
-    /// Adds a line about a node or a client. `text` is called only if tracing is on.
+    /// Adds a line about a node or a client to the trace. `text` is called only if tracing is on.
     pub fn line(&mut self, time_us: u64, who: impl std::fmt::Display, text: impl FnOnce() -> String) {
         if self.mode == TraceMode::Off {
             return;

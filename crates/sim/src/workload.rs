@@ -47,12 +47,12 @@ pub struct Client {
     again: Option<Again>,
     /// Values for the shared list that the cluster did not accept. They must never appear in that list.
     not_accepted: Vec<u64>,
-    /// The number of the client's newest alarm. Alarms with older numbers are ignored.
+    /// The sequence number of the client's most recently scheduled wake-up. The client ignores wake-ups with lower numbers.
     alarm: u64,
     /// The first answer of each operation: every later one must be the same.
     answers: BTreeMap<u64, Bytes>,
     acknowledged: Vec<u64>,
-    /// The last value that the client has sent to its own list.
+    /// Each client appends values to its own list in the test state machine. This is the last value that this client has sent for its list.
     value_last: u64,
     /// How many values the client has sent to the shared list.
     shared_len: u64,
@@ -262,8 +262,9 @@ impl Client {
         Append { client: self.id.0, value: self.value_last, command }
     }
 
-    /// Builds the next write that appends a value to the list that all clients share. The write also carries a command for a declared machine.
-    /// Usually that is a random, often invalid event for a shared instance of the machine `lifecycle`.
+    /// Builds the client's next shared write, which has two parts:
+    /// - A value to append to the list that all clients share.
+    /// - A command for a declared machine: usually a random, often invalid event for the shared `lifecycle` instance.
     fn next_shared(&mut self, scene: &Scene) -> Append {
         self.shared_len += 1;
         let value = u64::from(self.id.0) << 32 | self.shared_len;

@@ -525,7 +525,7 @@ impl Report {
     }
 }
 
-/// The number of the fault at which a run with `--drill` fails on purpose.
+/// A run with `--drill` fails on purpose at its Nth fault. This constant is N.
 pub const DRILL_FAULT: u64 = 5;
 
 /// How long a healed cluster may still change its leader freely, in microseconds.

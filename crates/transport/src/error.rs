@@ -69,7 +69,7 @@ pub enum HandshakeError {
     /// The first bytes are those of an HTTP request or response.
     #[error("the other side speaks HTTP: this is the peer port of a node, clients use the HTTP port")]
     Http,
-    /// The first bytes are those of TLS.
+    /// The other side sent TLS data instead of a Quorate handshake.
     #[error(
         "the other side uses TLS, and this node does not: give all nodes of the cluster a TLS folder, or none"
     )]
@@ -105,7 +105,7 @@ pub enum RefusalCode {
     WrongCluster,
     /// The connecting node belongs to another Raft group (`GroupId`) of the cluster.
     WrongGroup,
-    /// The caller wanted to reach a different node, or has the same id as the called node.
+    /// The connecting node expected a different node at this address, or both nodes have the same id.
     WrongNode,
     /// The called node does not know the caller as a member.
     UnknownNode,

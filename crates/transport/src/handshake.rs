@@ -51,7 +51,7 @@ pub enum Lane {
 pub struct Welcome {
     /// The version for this connection: the newest one that both sides speak.
     pub version: u16,
-    /// The called node.
+    /// The id of the node that accepts the connection.
     pub node: NodeId,
     /// The incarnation (the id of the data folder) and the `StartId` of the node that accepts the connection.
     pub shown: Shown,

@@ -475,8 +475,8 @@ impl ListenerState {
         match verdict {
             Ok(_) => Ok(Greeted { stream, certificate, peer: hello.from.node, lane: hello.lane }),
             Err((refusal, detail)) => {
-                // If the socket were closed while bytes of the caller are unread, TCP would reset the connection, and
-                // the caller might not receive the answer.
+                // Shut down the write side first, so that the peer receives the refusal. Closing a socket with unread incoming data causes a TCP
+                // reset, which can discard the refusal.
                 stream.shutdown().await.map_err(|source| LinkError::Io { doing: "closing", source })?;
                 Err(LinkError::RefusedHere { refusal, detail })
             }

@@ -1,5 +1,5 @@
-//! Operations that must not pause writes: a follower returns after an absence, and the nodes are restarted one after the other while
-//! leaders read by leases. Clients write all the time, and the test measures the longest write.
+//! Tests of two operations that must not pause writes: the return of a follower after downtime, and a rolling restart with read leases enabled.
+//! Clients write continuously, and the tests measure the maximum write latency.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -112,7 +112,7 @@ async fn a_follower_that_returns_after_an_absence_costs_no_leader() {
         assert_eq!(term(&cluster, leader), before, "the return of a follower costs no leader");
     }
     writers.stop().await;
-    // Check write latency only in the long run (`E2E_RETURNS`), and allow one slow round in ten, because a busy test machine also delays writes.
+    // Check write latency only if `E2E_RETURNS` is set. One restart in ten may have slow writes, because a busy test machine also delays writes.
     assert!(long.is_none() || calm * 10 >= returns * 9, "{calm} of {returns} returns were calm");
 }
 

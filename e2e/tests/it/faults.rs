@@ -25,7 +25,7 @@ pub(crate) fn three(network: Network) -> Cluster {
     Cluster::start_with(options).expect("three servers start")
 }
 
-/// Starts clients on the cluster and waits for some acknowledgements. Returns the load and the leader.
+/// Starts background clients, and waits until some of their writes are acknowledged. Returns the running clients and the leader's index.
 pub(crate) async fn loaded(cluster: &Cluster) -> (Load, usize) {
     let load = Load::start(cluster, CLIENTS);
     load.progress(SOME).await;
@@ -149,7 +149,7 @@ pub(crate) async fn causes_no_delay(
 
 /// The number of acknowledgements whose duration [`causes_no_delay`] measures.
 const MANY: usize = 1_000;
-/// The time that [`causes_no_delay`] allows for `MANY` writes while a follower is slow. A slow test machine gets more time.
+/// The time limit for `MANY` writes while one follower is slow. [`causes_no_delay`] raises the limit on a slow test machine.
 const HELD_UP: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]

@@ -45,7 +45,8 @@ async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_t
     let cluster = three(quorate_e2e::Network::Loopback);
     let (load, leader) = loaded(&cluster).await;
     let before = load.progress(SOME).await;
-    // A leader hands over only if its disk is slower than those of its peers. So scale the injected delay with this machine's normal fsync time.
+    // A leader transfers leadership only if its disk is slower than those of its peers. So scale the injected delay with the normal fsync time of the
+    // test host.
     let own = (0..3).map(|node| sync_time(&cluster, node)).max().unwrap_or_default();
     let latency = before * u32::try_from(CLIENTS).expect("a few") / u32::try_from(SOME).expect("some");
     let delay = Duration::from_millis(50).max(4 * own).max(latency);

@@ -93,8 +93,8 @@ pub(crate) struct Worker {
     /// A client that asks each endpoint at most once.
     hasty: Client,
     process: Process,
-    /// The history records a list request as concurrent reads, one for each shared instance. A `Process` can record only one call at a time, so each
-    /// shared instance needs its own `Process`.
+    /// Recorders for requests that list the instances. The history stores such a request as concurrent reads, one per instance. A recorder handles
+    /// only one call at a time, so each instance needs its own recorder.
     listed: Vec<Process>,
     shared: Arc<Shared>,
     random: Random,
@@ -212,7 +212,7 @@ impl Worker {
             let told = page.as_ref().ok().and_then(|page| {
                 let found = page.instances.iter().find(|instance| instance.id == *id);
                 let found = found.map(|instance| standing(&instance.state, instance.revision));
-                // If the instance is not on this page, that proves its absence only if no further page follows.
+                // The list of instances is paginated. If the instance is not on this first page, record it as absent only when there are no more pages.
                 (found.is_some() || page.cursor.is_none()).then_some(Answer::Standing(found))
             });
             process.answer(Some(told.unwrap_or(Answer::Refused)));

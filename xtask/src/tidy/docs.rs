@@ -131,7 +131,8 @@ fn tie_line(tree: &Tree, path: &str) -> Option<String> {
     Some(format!("{TIE}{path} sha256:{hex} -->"))
 }
 
-/// Prints the current hash of each source file that a document describes; `update` writes it into the document. Always returns true.
+/// Prints the current hash of each source file that a document describes. Documents store these hashes, so that outdated documents can be detected.
+/// If `update` is true, also updates the stored hashes. Never returns `Ok(false)`.
 ///
 /// # Errors
 /// If a file cannot be read or written.

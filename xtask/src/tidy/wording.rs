@@ -57,7 +57,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Vague pronouns are counted per folder. Returns that folder for the file `path`: the file's crate, its top-level folder, or `.` for a file in the root.
+/// Returns the folder under which the wording check counts the file `path`: the file's crate, its top-level folder, or `.` for a file in the root.
 fn folder(path: &str) -> &str {
     let depth = if path.starts_with("crates/") { 2 } else { 1 };
     path.match_indices('/').nth(depth - 1).map_or(".", |(end, _)| &path[..end])

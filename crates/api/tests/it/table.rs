@@ -4,7 +4,8 @@ use quorate_api::meaning::{Exit, Meaning};
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{Fate, Problem, ProblemCode};
 
-/// `docs/http.md` lists every code with its status and its exit code, and the table in the code is in the order of the variants.
+/// `docs/http.md` must list every rejection code with its HTTP status and exit code. The test also checks that `RejectionCode::TABLE` is in the order
+/// of the enum's variants.
 #[test]
 fn every_rejection_has_its_documented_status_and_exit_code() {
     let page = include_str!("../../../../docs/http.md");

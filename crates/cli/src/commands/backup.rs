@@ -281,5 +281,6 @@ fn default_name() -> PathBuf {
 const PATIENCE: Duration = Duration::from_secs(600);
 /// The interval between two lines about the progress.
 const LINE_EVERY: Duration = Duration::from_secs(5);
-/// How many bytes at the end of a snapshot are kept: enough for its last record, which has the totals.
+/// The number of bytes that the writer `End` buffers from the end of a downloaded snapshot. They must include the snapshot's last record, which has
+/// the numbers of definitions and instances.
 const END_BYTES: usize = 64;

@@ -22,7 +22,7 @@ use crate::output::Output;
 use crate::stderr::warn;
 use crate::waiting::{ask_all, client_of};
 
-/// The content of the archive.
+/// The content of the diagnostic archive that `quorate debug zip` writes.
 #[derive(Default)]
 struct Collected {
     /// The text of each file, by its name.

@@ -1,4 +1,4 @@
-//! `propose` sends one proposal and shows its outcome, and with `--explain` its steps.
+//! The command `propose` sends one proposal and shows its outcome. With `--explain`, it also shows the proposal's path through the cluster.
 
 use quorate_api::meaning::Exit;
 use quorate_api::outcome::{Answer, ExplainStep, Outcome, Rejection, RejectionCode, StepKind};

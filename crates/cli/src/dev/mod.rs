@@ -238,7 +238,7 @@ fn write_settings(
     Ok(file)
 }
 
-/// The folder with the certificates of this cluster. Each start renews them.
+/// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the folder that contains them.
 fn certificates(arguments: &DevArgs) -> Result<PathBuf, Failure> {
     let dir = arguments.data_dir.join("certs");
     let authority = if dir.exists() { Authority::open(&dir)? } else { Authority::create(&dir, "dev")? };

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::dev::{DEFAULT_LEVEL, LOG_LEVEL, is_taken};
 use crate::failure::Failure;
 
-/// The state of the process.
+/// The state of a node's process in the `quorate dev` cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub(crate) enum State {
@@ -87,7 +87,7 @@ impl DevNode {
     /// Kills, pauses, resumes, starts or stops the process, and waits until that is done.
     pub(crate) async fn order(&self, order: Order) -> Result<(), String> {
         let (answer, done) = oneshot::channel();
-        // Ignore a send error, which occurs only during shutdown: awaiting `done` then fails too, and that error is returned.
+        // Sending the order fails only during shutdown. It is safe to ignore that failure, because `done.await` below then returns an error.
         let _ = self.orders.send((order, answer)).await;
         done.await.unwrap_or_else(|_| Err("the cluster is stopping".to_owned()))
     }

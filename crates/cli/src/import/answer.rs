@@ -51,8 +51,8 @@ impl Session {
         BatchLine { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
     }
 
-    /// Sends the batch lines of `rows` until the cluster has answered all of them. An outcome is `None` if an earlier import
-    /// sent the same line and the cluster has forgotten the answer.
+    /// Sends the requests in `lines` as a batch, and retries until the cluster has answered all of them. `rows` holds the imported row for each
+    /// request. A request's outcome is `None` if an earlier import sent the same request and the cluster has forgotten the answer.
     pub(crate) async fn answer(
         &self,
         rows: &[Row],

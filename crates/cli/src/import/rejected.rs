@@ -95,8 +95,8 @@ impl KnownRows {
         self.next = found.then_some(row);
     }
 
-    /// The earlier rejection of row `number`, if there is one. `number` must rise from call to call. A rejection with
-    /// different cells is ignored: it belongs to another version of the imported file.
+    /// Looks up row `number` among the rows that an earlier import rejected. Returns the stored row only if it matches `line` and `cells`, because
+    /// the imported file may have changed since then. `number` must increase from call to call.
     fn take(&mut self, number: u64, line: u64, cells: &[String]) -> Option<StringRecord> {
         let number_of = |row: &StringRecord| row.get(0).and_then(|cell| cell.parse::<u64>().ok());
         while self.next.as_ref().is_some_and(|row| number_of(row).is_none_or(|known| known < number)) {

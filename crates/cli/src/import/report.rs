@@ -57,7 +57,7 @@ pub(crate) struct DryReport {
     pub(crate) ids_exact: bool,
     /// For each event name, the number of rows in the imported file that propose this event.
     pub(crate) events: BTreeMap<String, u64>,
-    /// The number of rows with each target state.
+    /// For each state, the number of rows in the imported file that propose a transition to this state (column `to`).
     pub(crate) targets: BTreeMap<String, u64>,
 }
 

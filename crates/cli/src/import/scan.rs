@@ -10,7 +10,8 @@ use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::source::Source;
 
-/// The maximum number of different events, and of different target states, that are counted. Rows with other names are left out.
+/// An import counts the rows of its file for each event name and for each target state. Each of these two maps holds at most this many names. Further
+/// names are not counted.
 const NAMES_MAX: usize = 1000;
 
 /// The result of the first pass of an import, which checks and counts the rows.

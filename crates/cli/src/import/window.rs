@@ -66,7 +66,8 @@ impl<T> Window<T> {
         self.frontier
     }
 
-    /// Returns the sequence number up to which the cluster may drop its stored replies. Each row uses two numbers: creation and proposal.
+    /// Returns the sequence number up to which the cluster may drop its stored replies. Each row of the imported file uses two sequence numbers: one
+    /// to create the instance, and one for the proposal.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.frontier.saturating_sub(KEPT_ROWS) * 2
     }

@@ -110,7 +110,7 @@ fn an_import_that_was_cut_off_continues_and_gives_the_same_figures() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("the program runs");
-    // Wait until the import has created some instances, or has exited: with its timeout of 1 ms, a leader change makes it fail.
+    // Wait until the import has created some instances. Also stop waiting if the import exits: its timeout is only 1 ms, so a leader change can make it fail.
     while import_child.try_wait().expect("it can be asked").is_none() {
         let count = dev.run(&["count", "incident", "-o", "json"]).check(0, &[]).json();
         if count["total"].as_u64().is_some_and(|total| total >= 20) {

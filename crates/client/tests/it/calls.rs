@@ -133,7 +133,8 @@ async fn a_final_no_is_not_repeated() {
     check(vec![says(501, &problem("not_supported", "not_accepted"))], true, "refused", 1).await;
 }
 
-/// The client must not retry a call that was applied: a failed retry could wrongly report "not accepted".
+/// An error response can say that the call was applied. The client must not retry after such an error, because a failed retry could wrongly report
+/// "not accepted".
 #[tokio::test]
 async fn what_happened_is_told_as_applied_and_not_sent_again() {
     let applied = says(500, &problem("internal", "applied"));

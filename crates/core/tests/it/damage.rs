@@ -81,7 +81,7 @@ fn patterns_up_to_names() -> impl Iterator<Item = [u8; 3]> {
     pairs.flat_map(|(one, two)| (two..16).map(move |three| [one, two, three]))
 }
 
-/// How many distinct damage patterns result from reordering the three nodes of the given pattern, itself included.
+/// Counts the distinct permutations of the three bit masks. Each mask marks the damaged entries of one node.
 fn alike([one, two, three]: [u8; 3]) -> usize {
     match (one == two, two == three) {
         (true, true) => 1,

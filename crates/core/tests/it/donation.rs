@@ -17,7 +17,8 @@ fn constrain(cluster: &mut Cluster) {
     }
 }
 
-/// Only node 2 reaches a majority, and it lacks committed entries. The nodes that hold them reach only node 2. Known bug T10.
+/// Only node 2 is connected to a majority, but it lacks committed entries. The nodes that hold these entries cannot reach each other. Node 2 must get
+/// the entries and win the election. Known bug T10.
 #[test]
 fn s3_6_1_a_candidate_that_lacks_entries_is_given_them_and_wins() {
     let mut cluster = Cluster::new(5).donating();
@@ -166,7 +167,7 @@ fn s4_2_2_a_candidate_that_is_given_its_removal_stands_no_longer() {
         let held = cluster.node(2).disk.entries.iter();
         let entries = held.filter(|entry| entry.id.index > prev.index).cloned().collect();
         cluster.ask(2, 4, 1, Message::Donation { prev, entries });
-        // The pre-votes that were granted before the donation arrive only now.
+        // Nodes 2 and 3 granted their pre-votes earlier, but their responses are delayed. They arrive now, after the `Donation` message.
         for voter in [2, 3] {
             let granted = Message::PreVoteResponse { granted: true };
             cluster.ask(voter, 4, term.next().0, granted);

@@ -206,7 +206,7 @@ fn s3_10_the_leadership_moves_to_the_fit_voter_of_the_highest_priority() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// Priority alone is not enough: a voter that lacks entries or has a slow disk does not take over.
+/// A voter that lacks entries or has a slow disk does not take over the leadership, even if it has the highest priority.
 #[test]
 fn s3_10_priority_alone_makes_nobody_fit() {
     let mut cluster = of_priorities([50, 50, 100]);

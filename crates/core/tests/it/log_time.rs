@@ -63,7 +63,7 @@ fn an_entry_has_the_leaders_time_within_the_bound_of_what_a_quorum_shows() {
     check(&[-year, 0], 5, Some(5));
     check(&[year, year, 0, 0], 5, Some(5));
     check(&[-year, -year, 0, 0], 5, Some(5));
-    // The timestamp stays close to the latest time that the clocks of a quorum have all reached. Exactly half of the nodes are not a quorum.
+    // Exactly half of the clocks are a year ahead. Half is not a quorum, so the timestamp stays close to the correct clocks.
     check(&[year], 5, Some(5));
     check(&[0], year, Some(bound));
     check(&[year, 0, 0], year, Some(bound));
@@ -198,7 +198,6 @@ fn a_log_that_is_ahead_runs_at_half_speed_even_with_an_entry_in_each_millisecond
 }
 
 /// A slow network must not increase the clock skew that the leader allows. In this test, each heartbeat is answered only after the next one was sent.
-/// The peer's clock values in these answers are still too recent to justify a larger skew.
 #[test]
 fn a_slow_network_does_not_widen_the_allowed_skew() {
     let mut cluster = led_with_clocks();

@@ -21,7 +21,7 @@ fn remove(node: u64) -> Change {
     Change::Remove { node: id(node) }
 }
 
-/// Requests a change at a node and lets time pass. Returns the answer, if there is one.
+/// Requests a membership change at node `at`, and runs the cluster for a few ticks. Returns the node's answer, if there is one.
 fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<ClusterEnd> {
     cluster.step(at, Input::Change { ticket: 5, change });
     cluster.settle();

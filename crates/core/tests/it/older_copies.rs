@@ -282,7 +282,8 @@ fn a_restored_voter_believes_the_leader_of_a_term_that_it_has_forgotten() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// A restored voter has forgotten its vote. After it has caught up, it must refuse other candidates of that term, even after a restart.
+/// A voter is restored from an older copy of its disk, so it forgets its vote in term 1. After it has caught up, it must refuse other candidates in
+/// term 1, even after a restart.
 #[test]
 fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     let mut cluster = restored_to_the_term_before();

@@ -52,7 +52,7 @@ fn founding(stored: &Stored) -> Founding {
     founding_after(stored.last)
 }
 
-/// The data for a new cluster of one node, whose membership entry follows the entry `last`.
+/// The parameters for creating a new one-node cluster from an old log or a backup. `last` is the last old entry; the new membership entry follows it.
 pub(crate) fn founding_after(last: EntryId) -> Founding {
     let id = EntryId { term: Term(9), index: last.index.next() };
     let members = Membership { id_given: 3, ..Membership::of_voters([FOUNDER.node]) };

@@ -127,8 +127,8 @@ impl Model {
         let hard_state = vote(term, rng.below(4));
         state.entries.truncate(usize::try_from(from - 1).unwrap());
         state.entries.extend((from..=through).map(|index| command(term, index, 0)));
-        // Record the state that a crash during the snapshot installation can leave. In that case, recovery completes the installation, adopts the
-        // snapshot's term and clears the vote.
+        // Add one more allowed log state to the test's model. If a crash interrupts the snapshot installation, recovery may complete the
+        // installation. The log then has the snapshot's term and no vote.
         assert!(self.states.iter().all(|before| before.hard_state.term.0 < term));
         self.states.push(State { hard_state: vote(term, 0), ..state.clone() });
         state.hard_state = hard_state;

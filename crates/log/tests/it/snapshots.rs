@@ -171,8 +171,8 @@ fn a_compacted_log_holds_what_it_must_and_says_that_the_rest_is_gone() {
     );
 }
 
-/// Compaction must not keep a segment that holds an entry at or below the new base index, because the log could then not be reopened. The test
-/// creates this risk with a truncation: a later segment repeats indices of an earlier segment. Known bug T36.
+/// The log can be reopened after a truncation and a compaction. Because of the truncation, a later segment repeats indices of an earlier segment.
+/// Compaction must choose the new base so that all entries in the remaining segments have higher indices. Known bug T36.
 #[test]
 fn a_log_never_begins_with_a_segment_that_goes_back_behind_it() {
     let disk = sim();

@@ -1,4 +1,4 @@
-//! Random commands: the counts of the registry are right, and two nodes have the same state.
+//! A property test with random commands. It checks that the number of instances in each state is counted correctly, and that two nodes end with identical data.
 
 use std::collections::BTreeMap;
 

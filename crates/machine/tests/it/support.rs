@@ -44,7 +44,7 @@ impl Driver {
     /// Handles all expired timeouts by calling `wake` repeatedly, as a node does. Returns the number of calls; each call uses one log entry.
     pub(crate) fn wakes(&mut self) -> u64 {
         let begin = self.index;
-        // Compare with the timestamp of the next log entry: the test clock advances by one second for each entry.
+        // `now_ms() + 1_000` is the timestamp of the next log entry: the test clock advances by one second for each entry.
         while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + 1_000) {
             let context = self.next_entry();
             self.registry.wake(&context);

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 const SEQUENCES: u64 = 10_000;
 const STEPS: u64 = 30;
-/// The time by which one `wait` step advances the clock. All timeouts are multiples of it, so at most one timeout expires in a step.
+/// The time by which one `wait` step advances the clock. No timeout is shorter than this, so two consecutive timeouts never expire in the same step.
 const STEP_MS: u64 = 100;
 
 #[test]

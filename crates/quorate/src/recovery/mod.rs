@@ -54,7 +54,7 @@ pub enum RecoveryError {
     /// The path for the new cluster's data folder cannot be used: it is already in use, or an earlier recovery has created the new cluster at another path.
     #[error("{} {what}", .directory.display())]
     Taken {
-        /// The path that cannot be used for the new data.
+        /// The path at which the recovery cannot create the new cluster's data folder.
         directory: PathBuf,
         /// Why the path cannot be used, with advice.
         what: &'static str,

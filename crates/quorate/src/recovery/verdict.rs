@@ -37,7 +37,7 @@ pub enum Refusal {
     NoMembers(NodeId),
     /// The folders are sufficient to elect a leader: no recovery is needed.
     QuorumIsHere {
-        /// The node that can be elected.
+        /// One of the surviving nodes that can still win an election in the old cluster.
         leader: NodeId,
         /// The voters that can elect `leader`.
         voters: BTreeSet<NodeId>,
@@ -292,7 +292,7 @@ mod tests {
             2,
             &[],
         );
-        // A majority of the old voters and a majority of the new voters are missing.
+        // Only node 1 survives. So both the old and the new set of voters have lost their majority.
         check(&[joint(1, (3, 9))], 0, &[2, 3, 4, 5]);
     }
 

@@ -303,7 +303,8 @@ impl Hostile {
         self.tasks.wait().await;
     }
 
-    /// Sends messages to all other nodes until `end`. Returns the number of messages sent. `look` gives the term and the last log index of a node.
+    /// Sends random messages to all other nodes until the deadline `end`, and returns the number sent. The callback `look` returns a node's term and
+    /// last log index, which are used to make the messages plausible.
     pub(crate) async fn speak(
         &mut self,
         look: impl Fn(NodeId) -> (u64, u64),

@@ -53,7 +53,7 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
         written += 70;
         let backup = bounded(node.backup()).await.expect("a quorum runs");
         assert_eq!(bounded(node.backup()).await.map(drop), Err(BackupError::UnderWay));
-        // The node replaces the snapshot while the backup is read.
+        // Write enough to make the node take a newer snapshot. The open backup must still be able to read its older snapshot.
         propose(&nodes[0], written, 200).await;
         save(backup, &path).expect("the snapshot is whole");
         let (new, _dir) = restored(&path, Words::default()).await;
@@ -93,7 +93,8 @@ async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
     let error = loop {
         backup().await.expect("the snapshot is intact");
         flip_last_byte(&cluster.folder(1).join("snapshot"));
-        // If the node has appended an entry meanwhile, the backup takes a new, intact snapshot and succeeds. The test then damages that snapshot too.
+        // This backup usually fails on the damaged snapshot. But if the log has grown since the previous backup, the node takes a new snapshot and
+        // the backup succeeds. The loop then tries again.
         if let Err(error) = backup().await {
             break error;
         }

@@ -46,8 +46,8 @@ pub(crate) struct Cluster {
     host: Ipv4Addr,
     dir: tempfile::TempDir,
     pub(crate) members: Vec<(u64, String)>,
-    /// Bound sockets that reserve the ports of nodes that have not started yet. A stopped node needs no reservation, because
-    /// each test cluster has its own loopback IP address.
+    /// The listening socket of each node, bound in advance so that all addresses are known before any node starts. A node takes its socket at its
+    /// first start, which leaves `None` here.
     listeners: Vec<Option<TcpListener>>,
     /// The settings of nodes that are started from now on.
     pub(crate) config: Config,

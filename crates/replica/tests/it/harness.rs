@@ -568,7 +568,7 @@ impl Clients {
             | ProposeError::Stopped { .. } => panic!("{error}"),
         }
         match (unknown, keyed) {
-            // Always retry a command with a request key: even if this attempt was refused, an earlier attempt may have been applied.
+            // If the command has a request key, always retry it. Even if this attempt was refused, an earlier attempt may have been applied.
             (_, true) => self.again.push(command),
             (false, false) => assert!(self.never.insert(command)),
             (true, false) => {}

@@ -1,4 +1,4 @@
-//! Callers of a node that was removed from the cluster. No leader will ever answer this node, so it refuses at once instead of after a timeout.
+//! Tests of a node that was removed from the cluster. No leader will ever answer this node, so calls to it must fail at once, not after a timeout.
 
 use quorate_core::config::Config;
 use quorate_core::entry::Membership;

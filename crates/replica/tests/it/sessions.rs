@@ -14,7 +14,7 @@ use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 
 use crate::applier::{Tally, envelope};
 
-/// Applies one command after the other.
+/// A test fixture that gives commands to an `Applier`, one at a time, and returns their outcomes.
 pub(crate) struct Script {
     pub(crate) applier: Applier<Tally>,
 }
@@ -299,7 +299,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(2, 2, 0, 1), Err(ProposeError::Forgotten)),
             (0, Add(2, 4, 0, 1), ok(5)),
-            // The next command again exceeds the byte limit of all sessions, so an old reply is evicted. The command is then repeated, to check that
+            // With the next command, the stored replies exceed their total byte limit, so an old reply is evicted. Repeat the command to check that
             // its own reply was kept.
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(3, 2, 0, 1), ok(7)),
@@ -328,8 +328,8 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // The key "d" is new, but is refused: the cluster cannot tell it from a retry of an evicted key. The request may be up to
-                // `KEY_DELAY_MS` old, and the evicted key "a" is exactly that old.
+                // The new key "d" is refused, because it could be a retry of an evicted key. A request may be delayed by up to `KEY_DELAY_MS`, and an
+                // evicted key ("a") was logged exactly that long ago.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),

@@ -247,7 +247,8 @@ fn a_source_that_is_silent_or_has_nothing_is_given_up() {
     );
 }
 
-/// A node limits the bytes that it sends in a tick, and the number of open requests. A damaged snapshot is replaced by a new one.
+/// Tests a node that sends a snapshot to a peer. The node limits the snapshot bytes per tick and the number of queued requests for pieces. If it
+/// finds a damaged piece, it takes a new snapshot.
 #[test]
 fn peers_are_served_at_a_bounded_rate() {
     let mut solo = Solo::leader_of(3, |config| {

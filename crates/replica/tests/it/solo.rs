@@ -90,7 +90,7 @@ impl Solo {
         }
     }
 
-    /// The only voter, which leads and has its own session open.
+    /// Creates the leader of a cluster with one voter. The node has already opened the session that it uses for proposals without a request id.
     pub(crate) fn leader(change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
         let mut solo = Solo::new(1, change);
         solo.turn(vec![Input::Campaign]);

@@ -253,7 +253,7 @@ async fn members_come_and_go() {
     cluster.get_until("/v1/cluster", |_, told| count(told) == 3 && told["failed"] == json!([])).await;
 }
 
-/// The cluster refuses a node that does not understand its feature level.
+/// The cluster refuses to add a node that does not support the cluster's feature level.
 #[tokio::test]
 async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
     let cluster = Cluster::three().await;

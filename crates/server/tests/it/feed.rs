@@ -41,7 +41,7 @@ async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     lines.push(line("a", Some("reset")));
     lines.push(line("a", Some("stop")));
     for node in &cluster.servers {
-        // Send the same batch to each node in turn. Only the first run creates the instances, but each run must answer every line.
+        // Send the same batch of requests to each node in turn. Only the first batch creates the instances, but each node must answer every request.
         let told = answers(node.api_address(), batch(&lines)).await;
         assert_eq!(told.len(), lines.len());
         let is_first = told[0]["outcome"] == "created";

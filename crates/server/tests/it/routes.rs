@@ -69,7 +69,7 @@ fn path_of(route: &serde_json::Value) -> String {
     if path == "/v1/watch" { path + "?from=x" } else { path }
 }
 
-/// Every route of the table, with its method.
+/// Returns the method and path of every route that `GET /` lists.
 async fn all_routes(cluster: &Cluster) -> Vec<(&'static str, String)> {
     let (_, index) = cluster.get("/").await;
     let routes = index["routes"].as_array().unwrap().iter().map(|route| {

@@ -146,7 +146,7 @@ fn check_tree(found: &[Span], follower: usize) {
     assert_eq!(found.len(), 6, "{found:#?}");
 }
 
-/// The collector is down: requests are answered as always, and the lost spans are counted.
+/// If the trace collector is down, the node still answers requests, and counts the spans that it could not export.
 #[tokio::test]
 async fn without_its_collector_a_node_serves_and_counts_the_lost_spans() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();

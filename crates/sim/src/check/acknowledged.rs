@@ -69,8 +69,8 @@ impl Acknowledged {
         {
             heard.now.is_sealed |= *seal != 0;
             if *loss != 0 {
-                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Also reset the copy from the start of this
-                // turn (`before`), because this turn's heartbeats are checked against that copy.
+                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Also clear `before`, the acknowledgements as
+                // of the start of this turn, because this turn's heartbeats are checked against them.
                 (heard.now.last, heard.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }

@@ -44,7 +44,7 @@ impl Applied {
         Ok(())
     }
 
-    /// How far a node has applied since it started.
+    /// The applied index of `node`. A restart resets it to 0.
     pub(super) fn through(&self, node: NodeId) -> Index {
         self.through.get(&node).copied().unwrap_or_default()
     }

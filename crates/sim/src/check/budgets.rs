@@ -12,7 +12,7 @@ use crate::profile::Limits;
 /// The check of the nodes' memory limits.
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
-    /// For each node that led in its last turn: its term and its uncommitted bytes.
+    /// For each node that was leader in its last turn: its term, and the size of its uncommitted log entries in bytes.
     led: ByNode<Option<(Term, usize)>>,
 }
 
@@ -28,8 +28,8 @@ struct Held {
 }
 
 impl Budgets {
-    /// Two simulated processes can share the id `node`. This struct keeps separate data for each process, and uses the data of one process at a time.
-    /// This call selects the other process.
+    /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
+    /// saved data of the untracked process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.led.exchange(node);
     }

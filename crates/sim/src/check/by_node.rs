@@ -68,5 +68,5 @@ fn place(node: NodeId) -> usize {
 
 /// The offset that is added to a node id to get a second map key, for a second process with the same id. No real node id is this high.
 const ASIDE: u64 = 1 << 10;
-/// An upper bound on the node ids in the map. No run reaches it.
+/// An upper bound on the node ids in a `ByNode` map. No simulation reaches it.
 const NODES_MAX: usize = 1 << 16;

@@ -19,7 +19,7 @@ pub(crate) struct Calm {
 }
 
 impl Calm {
-    /// Records that a follower goes down. No transfer is in progress, so the leader must not change.
+    /// Records that a follower goes down. The check then allows no change of leader until the next request for a leadership transfer.
     pub(crate) fn on_absence(&mut self, leaders: u64) {
         self.leaders_max = leaders;
     }
@@ -52,8 +52,8 @@ impl Calm {
         if committed > self.committed || now_us < WARM_US || pause_us_max == u64::MAX {
             (self.committed, self.moved_us) = (committed, now_us);
         }
-        // The cluster may be without a leader only during a leadership transfer. No transfer is pending if all allowed elections have already
-        // happened (`leaders == leaders_max`).
+        // The cluster may be without a leader only during a leadership transfer. A transfer sets `leaders_max` to `leaders + 1`, so equal values mean
+        // that no transfer is pending.
         let lost = leaders == self.leaders_max && !leads;
         if now_us >= WARM_US && (lost || leaders > self.leaders_max) {
             let what = format!(

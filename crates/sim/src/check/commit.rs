@@ -21,8 +21,8 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Two simulated processes can share the id `node`. This struct keeps separate data for each process, and uses the data of one process at a time.
-    /// This call selects the other process.
+    /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
+    /// saved data of the untracked process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.seen.exchange(node);
         self.refused.exchange(node);
@@ -85,9 +85,10 @@ impl Commits {
                 format!("{node} leads {} and cut its log from {first}", seen.term),
             ));
         }
-        // A leader of term T holds all entries that were committed in terms up to T. It must never make a follower truncate these entries.
+        // A leader holds all entries that were committed in its own term or earlier. It must never make a follower truncate these entries.
         //
-        // `ordered` is T for the leader that caused the truncation. If the follower's term has just changed, T is unknown, and `ordered` is a lower bound.
+        // Compute the term of the leader that caused this truncation. If the follower's term has just changed, use a lower bound, because the exact
+        // term is unknown.
         let before = self.seen.get(&node).map_or(Term(0), |before| before.term);
         let ordered = if before == seen.term { seen.term } else { before.max(write.entries[0].id.term) };
         let lost = log[position(first)..].iter().find(|id| {

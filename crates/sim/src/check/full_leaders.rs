@@ -10,8 +10,8 @@ use super::violation::Violation;
 pub(super) struct FullLeaders(ByNode<(Term, u64)>);
 
 impl FullLeaders {
-    /// Two simulated processes can share the id `node`. This struct keeps separate data for each process, and uses the data of one process at a time.
-    /// This call selects the other process.
+    /// Two simulated processes can run with the same id `node`, but only one is tracked at a time. Swaps the data of the tracked process with the
+    /// saved data of the untracked process.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.0.exchange(node);
     }

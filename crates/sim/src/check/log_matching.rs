@@ -205,7 +205,7 @@ impl Logs {
         let forbids = |HardState { term: newest, vote, .. }: HardState| {
             newest > term || newest == term && vote.is_some_and(|vote| vote != candidate)
         };
-        // Two processes with the same node id must not both be candidates in one term. The conflict ends when one process stops.
+        // A node's vote for itself is also unsafe if a second running process with the same node id has voted for itself in this term.
         let stands = |other: &Shadow| {
             let HardState { term: newest, vote, .. } = other.asked();
             candidate == node && newest == term && vote == Some(node)
@@ -215,8 +215,9 @@ impl Logs {
             || self.shadows.get(&aside(node)).is_some_and(stands)
     }
 
-    /// Checks a write that clears the flag `behind`. The node must again hold all entries that were durable on it, and must not be
-    /// free to vote in a term in which it has voted.
+    /// Checks a write that clears the flag `behind`:
+    /// - The node must again hold all entries that were durable on it.
+    /// - If the node has already voted in the write's term, the write must contain a vote, so that the node cannot vote again.
     fn check_caught_up(&self, node: NodeId, write: &Write) -> Result<(), Violation> {
         let (Some(asked), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else { return Ok(()) };
         if asked.behind || !shadow.asked().behind {
@@ -293,8 +294,8 @@ impl Logs {
         if !shadow.holds_refused(write) {
             overwrite(&mut shadow.written, &seen.entries);
         }
-        // A node sets its flag `behind` each time it detects a loss of data. If this write sets the flag, the flag counts as durable only after this
-        // write is synced.
+        // If this write sets the flag `behind` again, the node has detected a new loss of data. The flag then counts as durable only after this write
+        // is synced.
         let is_lost_anew = write.hard_state.is_some_and(|asked| asked.behind) && !shadow.asked().behind;
         shadow.noted_behind &= !is_lost_anew;
         shadow.pending.push_back(seen);
@@ -454,7 +455,7 @@ fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) 
     }
     let mut log = shadow.durable.clone();
     let mut hard = shadow.hard_state;
-    // A restart completes an interrupted snapshot install, using the hard state that it finds in the log. Collect all possible hard states.
+    // Collect every hard state that a crash could leave on disk. A restart may use any of them to complete an interrupted snapshot install.
     let mut hards = vec![hard];
     for write in &shadow.pending {
         if let Some((covered, term, _)) = &write.install {

@@ -21,8 +21,8 @@ pub struct LogTime {
     times: BTreeMap<EntryId, u64>,
     /// The highest value of `timestamp_ms - uptime_ms / 2` among all entries so far.
     ///
-    /// This value stays the same while timestamps advance at most half as fast as the uptime. The check accepts such slow timestamps even if they are
-    /// far ahead of the wall clocks, because the clocks will catch up.
+    /// An entry that does not raise this value may be far ahead of the wall clocks. Timestamps then advance at most half as fast as the uptime, so
+    /// the wall clocks will catch up.
     start_ms: u64,
     /// The uptime of the first entry of each term.
     elected_ms: BTreeMap<Term, u64>,
@@ -65,8 +65,8 @@ impl LogTime {
         let reached = in_force.map(|membership| self.reached_by_quorum(membership)).max().unwrap_or(0);
         for entry in own {
             let start_ms = entry.timestamp_ms.saturating_sub(entry.uptime_ms / 2);
-            // The check knows only the highest value that each node has read from its clock so far. For a paused node, that value is out of date by
-            // the length of the pause. So allow for a pause as long as the time since the leader's election.
+            // A paused node does not read its clock, so its last reading in `self.shown` is out of date. To tolerate such pauses, a timestamp may be
+            // ahead of the readings by the time since the leader's election.
             let elected_ms = *self.elected_ms.entry(seen.term).or_insert(entry.uptime_ms);
             let ahead_ms = self.bound_ms.max(entry.uptime_ms.saturating_sub(elected_ms));
             if entry.timestamp_ms > reached.saturating_add(ahead_ms) && start_ms > self.start_ms {

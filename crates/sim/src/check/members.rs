@@ -27,8 +27,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// Two simulated processes can share the id `node`. This struct keeps separate data for each process, and uses the data of one process at a time.
-    /// This call selects the other process.
+    /// Switches to the membership records of the other process, when two simulated processes share the id `node`. Each process has its own records.
     pub(super) fn exchange(&mut self, node: NodeId) {
         self.logs.exchange(node);
     }

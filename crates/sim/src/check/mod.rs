@@ -121,7 +121,8 @@ impl Checks {
         self.rounds.exchange(node);
     }
 
-    /// Records that one of two processes with the id `node` has ended. Before this call, the surviving process must be the selected one (see `exchange`).
+    /// Records that one of two processes with the id `node` has ended. The checks must already use the data of the surviving process; `exchange`
+    /// switches between the two.
     pub fn on_other_ended(&mut self, node: NodeId) {
         self.logs.on_other_ended(node);
     }
@@ -154,17 +155,19 @@ impl Checks {
         self.acknowledged.on_answer((node, now_us), from, &envelope.message, log);
     }
 
-    /// Checks a heartbeat from a leader whose log is compacted up to `base`. Other messages are ignored.
+    /// Checks that a heartbeat carries the id of the follower's last acknowledged entry. Other messages are ignored. The check is skipped if the
+    /// leader has compacted that entry (its index is at most `base`).
     ///
     /// # Errors
-    /// When the heartbeat names an earlier entry than the follower has acknowledged.
+    /// When the heartbeat carries the id of an earlier entry.
     pub fn on_heartbeat(&mut self, envelope: &Envelope, now_us: u64, base: Index) -> Result<(), Violation> {
         let Message::Heartbeat { round, held, .. } = envelope.message else { return Ok(()) };
         let to = (envelope.to, envelope.term);
         self.acknowledged.on_heartbeat((envelope.from, now_us), to, (round, held), base)
     }
 
-    /// Returns an entry that `node` acknowledged and then lost, if the leader's heartbeat of `round` must report that entry to the node.
+    /// A heartbeat carries the id of the follower's last acknowledged entry, so that the follower can detect lost data. Returns the id expected in
+    /// the heartbeat of `round`, if the follower `node` has lost that entry.
     pub fn lost_by(&self, node: NodeId, leader: NodeId, term: Term, round: u64) -> Option<EntryId> {
         self.acknowledged.named(leader, node, term, round).filter(|named| self.lacks(node, *named))
     }

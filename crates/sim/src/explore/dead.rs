@@ -6,22 +6,20 @@
 //!
 //! - The *lowest term* of a node is the term on its disk if a crash is still possible, and otherwise its current term. It never decreases, so a dead
 //!   message stays dead.
-//! - The *final term* is the highest term that the model checker allows.
+//! - A node is *in the final term* if its lowest term is the highest term that the model checker allows. Such a node can start no further election.
 //!
-//! Rules:
+//! A *response* is dead if its term is at most the receiver's lowest term. There are two exceptions if the terms are equal:
 //!
-//! 1. *A response* is dead if its term is below the receiver's lowest term. If the two terms are equal, the response is dead too, with two exceptions:
-//!    - The receiver is a candidate in that term.
-//!    - The receiver is the leader of that term, and the message responds to an append or a heartbeat.
+//! - The receiver is a candidate in that term.
+//! - The receiver is the leader of that term, and the message responds to an append or a heartbeat.
 //!
-//! 2. *A request* is dead if the receiver will only refuse it, and the sender will ignore the refusal.
-//!    - The receiver refuses a request whose term is below the receiver's lowest term. It also refuses a vote request of its lowest term if it has
-//!      voted for another node in that term.
-//!    - The sender ignores the refusal only if the sender's lowest term is the final term. In addition, the sender must now be a follower. For a vote
-//!      request, the sender may also be a leader.
+//! A *request* is dead if both of these conditions hold:
 //!
-//! 3. *`TimeoutNow`* is dead if its term is below the receiver's lowest term. It is also dead if the receiver's lowest term is the final term,
-//!    because the receiver may start no further election.
+//! - The receiver will refuse it. This is the case if the request's term is below the receiver's lowest term. It is also the case for a vote request
+//!   of exactly that term, if the receiver has voted for another node.
+//! - The sender will ignore the refusal. A follower in the final term ignores all refusals. A leader in the final term ignores refused votes.
+//!
+//! *`TimeoutNow`* is dead if its term is below the receiver's lowest term, or if the receiver is in the final term.
 //!
 //! The model checker also forgets the leader of a term when no node can win that term any more.
 //!

@@ -7,9 +7,9 @@ use quorate_core::status::Role;
 pub struct Facts {
     /// The id of the node's in-memory log. `Parts::list` returns the list of entries for this id.
     pub log: u16,
-    /// The node's log on disk, as a list id in `Parts`.
+    /// The node's log on disk, stored as an interned id. `Parts::list` maps the id to the entries.
     pub disk: u16,
-    /// The id of the list of entries that the node knows to be committed. `Parts::list` returns the list for this id.
+    /// The entries that the node knows to be committed, stored as one interned id. `Parts::list` maps the id to the entries.
     pub committed: u16,
     /// The node's current term.
     pub term: u8,
@@ -19,7 +19,7 @@ pub struct Facts {
     pub(super) disk_vote: (u8, Option<u8>),
     /// The node's Raft role.
     pub role: Role,
-    /// The newest membership in the node's log, as an id in `Parts`.
+    /// The newest membership in the node's log, stored as an interned id. `Parts::members` maps the id to the membership.
     pub members: u16,
     /// The steps that the node may take next.
     pub(super) may: May,
@@ -39,8 +39,8 @@ pub(super) struct May {
 }
 
 impl Facts {
-    /// The lowest term that the node can ever have again, and its vote in that term. If a crash may still happen (`crashes`),
-    /// these are the values on disk; otherwise they are the values in memory.
+    /// Returns the term and vote that the node can no longer lose. If a crash may still happen (`crashes`), these are the values on disk. Otherwise
+    /// they are the values in memory.
     pub fn lowest(&self, crashes: bool) -> (u8, Option<u8>) {
         if crashes { self.disk_vote } else { (self.term, self.vote) }
     }

@@ -253,7 +253,7 @@ impl Local {
         self.raft.base()
     }
 
-    /// The node's log in memory from index 1, including the compacted entries.
+    /// The node's log in memory, extended back to index 1 with the model checker's own copy of the compacted entries.
     pub fn log(&self) -> Vec<Entry> {
         let from = self.raft.base().index.next();
         let entries = self.raft.entries(from, self.raft.last().index, usize::MAX);

@@ -31,7 +31,7 @@ pub struct Bounds {
 /// The state of the cluster in which a search begins. `start.rs` leads the cluster there.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// No node has been elected yet.
+    /// The search starts before the first election.
     Empty,
     /// n1 leads term 1. Its first entry is on the disks of all voters, and every node knows that it is committed.
     Led,
@@ -200,7 +200,7 @@ impl Model {
         });
     }
 
-    /// The estimated memory of the model, in bytes.
+    /// The estimated memory, in bytes, that the model checker uses for interned values and cached results.
     pub fn bytes(&self) -> usize {
         self.parts.bytes() + self.outcomes.bytes()
     }

@@ -153,7 +153,7 @@ impl Parts {
     }
 }
 
-/// Converts an id to 16 bits. It fits, because the search checks [`Parts::is_full`] after every state.
+/// Converts the id of an interned value to 16 bits. The id always fits, because the model checker stops before the 16-bit ids run out (see [`Parts::is_full`]).
 fn narrow(number: u32) -> u16 {
     u16::try_from(number).expect("the search ends before the numbers do")
 }

@@ -274,5 +274,6 @@ impl Search {
     }
 }
 
-/// Extra capacity of the fingerprint table, because the successors of the last expanded state may exceed `states_max`.
+/// Extra capacity for the table of visited states. Exploring one state can add many new states, so their number can exceed `states_max` before the
+/// search stops.
 const STATES_MARGIN: u64 = 256;

@@ -77,7 +77,8 @@ pub struct State {
 }
 
 impl State {
-    /// Appends the encoded state to `out`, without `sum`. Numbers are varints and message ids are delta-encoded, so a state takes about 25 bytes.
+    /// Appends the encoded state to `out`, without the state's hash (the field `sum`). Numbers are varints and message ids are delta-encoded, so a
+    /// state takes about 25 bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for node in &self.nodes {
             put(out, u64::from(*node));
@@ -173,5 +174,5 @@ impl Reader<'_> {
 
 /// The maximum value of a field of `Budgets`. Each field limits how often one kind of action, such as a crash, may happen.
 pub const BUDGET_MAX: u8 = 14;
-/// How many messages may be in flight at once. A state with more ends the search.
+/// The maximum number of messages in flight. If any state exceeds this limit, the whole search stops.
 pub const MESSAGES_MAX: usize = 200;

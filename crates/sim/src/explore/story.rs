@@ -25,7 +25,7 @@ pub fn tell(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<St
     lines
 }
 
-/// The action as text, and the position of the affected node.
+/// Returns a description of `action`, and the index of the affected node in `State::nodes`.
 fn describe(model: &Model, action: Action) -> (String, usize) {
     match action {
         Action::Deliver(message) => {

@@ -134,8 +134,8 @@ impl Ambush {
         Some(ambush)
     }
 
-    /// Randomly chooses the extra conditions (`traps`) that accompany the leader's isolation. Also assigns the nodes their parts in this fault, such
-    /// as the target of a leadership transfer.
+    /// Randomly chooses the complications (`traps`) of this fault, such as clock drift or late responses. Also chooses the nodes involved, such as
+    /// the target of a leadership transfer.
     fn cast(&mut self, scene: &mut Scene, mut voters: Vec<NodeId>, quorum: usize) {
         let leaves_quorum = voters.len() > quorum;
         for (trap, per_mille, name) in TRAPS {

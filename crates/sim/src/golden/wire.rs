@@ -1,4 +1,4 @@
-//! The messages that are under way in a golden script, as bytes, and what the script does to them.
+//! The simulated network for scripted test scenarios (golden scripts). It carries encoded messages, which a script can drop, hold or duplicate.
 
 use std::collections::VecDeque;
 

@@ -85,8 +85,8 @@ impl Member {
         self
     }
 
-    /// Called when `peer` accepts a connection from the process `life`. If another process of the same node was connected to `peer`, that process
-    /// loses its connection and tries to reconnect.
+    /// Called when `peer` accepts a connection from a process of this node; `life` identifies the process. If the node's other process was connected
+    /// to `peer`, the other process is disconnected and tries to reconnect.
     pub(crate) fn on_accepted(&self, scene: &mut Scene, life: Life, peer: NodeId) {
         let Some(links) = scene.doubles.0.get_mut(&self.node) else { return };
         let is_newer = life.number >= links.newer_from;

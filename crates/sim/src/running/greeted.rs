@@ -65,7 +65,7 @@ impl Greeted {
         Err(Violation::safety("a node notices that it lacks what a leader has counted", what))
     }
 
-    /// Returns whether a node could not know that it runs on an older copy of its disk. Called just before such a node stores an unsafe vote.
+    /// Called when a node on an older copy of its disk is about to store an unsafe vote. Returns true if the node had no way to detect its data loss.
     ///
     /// # Errors
     /// When the node breaks a voting rule: it ignores a peer's warning about the outdated disk, or it does not wait for its peers after it starts.
@@ -81,8 +81,8 @@ impl Greeted {
         let what = || format!("{} votes for {candidate} in {term}: {}", raft.node(), raft.status());
         // After a peer has warned the node that its disk is outdated, the node must not vote until it has recovered its lost entries.
         //
-        // After that recovery, this check tolerates a second vote in the same term. The node cannot always avoid it: the lost first vote might be
-        // from a term that the current leader has not reached.
+        // After that recovery, this check tolerates a second vote in the same term. Recovery prevents double votes only up to the current leader's
+        // term, but the node may have forgotten a vote in a later term.
         let has_caught_up = self.has_reacted && !scene.checks.is_older_copy(raft.node());
         if self.is_told && !has_caught_up {
             let rule = "a node that holds less than it acknowledged does not vote";

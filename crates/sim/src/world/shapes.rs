@@ -22,7 +22,8 @@ pub enum Shape {
     Chained,
     /// The leader is isolated. Among the followers, only the links to and from one node work.
     Constrained,
-    /// Like `Constrained`, but the only node that reaches a majority lacks the last committed entries, so its log is too old to win.
+    /// The leader is isolated, and only one follower can reach a majority. That follower lacks the last committed entries, so its log is too old to
+    /// win an election.
     ConstrainedBehind,
 }
 

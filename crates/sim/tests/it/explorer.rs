@@ -39,7 +39,7 @@ fn every_state_of_a_small_cluster_keeps_all_rules() {
     }
 }
 
-/// The bounds of a search that starts with an elected leader.
+/// The bounds for a state-space search that starts with a leader already elected.
 fn led(nodes: u8, terms: u8, budgets: Budgets) -> Bounds {
     Bounds { start: Start::Led, budgets, ..bounds(nodes, terms, 0, 0) }
 }
@@ -165,8 +165,8 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
     check_nothing_is_missed(led(3, 2, once(ONE_TRANSFER)));
     check_nothing_is_missed(changing(led(3, 1, ONE_CHANGE), 0, REMOVE));
     check_nothing_is_missed(changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE));
-    // Also check a state search with an undeliverable message: the `TimeoutNow` from a removed leader. Its delivery would start an election, but
-    // `campaigns: Some(0)` forbids elections.
+    // The next case has a message that can never be delivered: the `TimeoutNow` from a removed leader. That message would start an election, but this
+    // case allows no elections.
     let unheard = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
     check_nothing_is_missed(changing(led(3, 2, unheard), 0, REMOVE));
     check_nothing_is_missed(changing(led(2, 1, ONE_CHANGE), 1, VOTER));

@@ -34,7 +34,7 @@ enum Mistake {
     LossyReply,
     /// `wake` changes the state differently on each instance of the state machine.
     WakeOfItsOwn,
-    /// `wake_at_ms` differs between instances of the state machine.
+    /// `wake_at_ms` returns different times on different nodes.
     TimerOfItsOwn,
     /// Planted bug: the state machine loses its timer when it restores a snapshot.
     TimerForgotten,

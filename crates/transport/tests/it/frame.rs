@@ -103,7 +103,7 @@ fn a_length_above_the_limit_takes_no_memory() {
     }
 }
 
-/// Random input never makes the frame reader panic. It is also never accepted as a frame, because a frame has 48 bits of checksums.
+/// The frame reader never panics on random input. The reader also never accepts such input as a frame, because a frame has 48 bits of checksums.
 #[test]
 fn random_bytes_are_no_frames() {
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;

@@ -41,7 +41,7 @@ pub struct Answered {
 /// Identifies an object on which clients operate. Objects are independent, so each is checked separately.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Object {
-    /// The data type of the object.
+    /// The data type under test: register, list, counter or instance.
     pub kind: Kind,
     /// Identifies the object among those of its kind, for example 2 for "register 2".
     pub number: u64,
@@ -56,7 +56,7 @@ pub enum Kind {
     List,
     /// A counter that starts at 0. Additions wrap around at 2^64.
     Counter,
-    /// An instance of the built-in machine `lifecycle`; not created at first.
+    /// An instance of the built-in machine `lifecycle`. It does not exist until a client creates it.
     Instance,
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::check::linearizable::history::{Answer, Call, Event, Kind, Object, Phase, Standing};
 
-/// The current values of all objects of a history, in a single copy without replication.
+/// The current values of the registers, lists, counters and instances in a linearizability test. This is a single copy, without replication.
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
     numbers: BTreeMap<Object, u64>,

@@ -19,7 +19,7 @@ pub struct Shape {
     /// The probability, in units of 1/1,000, that the outcome of a generated operation is unknown. Half of these operations still take effect,
     /// possibly much later.
     pub unknown_per_mille: u64,
-    /// The probability, in units of 1/1,000, that a generated operation is refused.
+    /// The probability, in units of 1/1,000, that a client operation in the random history gets the answer `Refused` and has no effect.
     pub refused_per_mille: u64,
 }
 
@@ -79,7 +79,7 @@ pub fn honest(rng: &mut Rng, shape: Shape) -> History {
     history
 }
 
-/// Forges one answer; `false` when there is none to forge. The history may still be linearizable, so the check may accept it.
+/// Falsifies one random answer in `history`. Returns `false` if there is no answer. The changed history may still be linearizable.
 pub fn forge(rng: &mut Rng, history: &mut History) -> bool {
     let is_answered = |place: &usize| history.operations()[*place].answered.is_some();
     let answered: Vec<usize> = (0..history.operations().len()).filter(is_answered).collect();

@@ -29,9 +29,9 @@ pub enum Verdict {
         /// The number of operations in the longest valid order that was found.
         explained: u64,
     },
-    /// No violation was found, but the search reached its step limit for an object.
+    /// The linearizability check found no violation, but it reached its step limit for at least one object, such as a register.
     Undecided {
-        /// The first object for which the search reached its step limit.
+        /// The first object (for example a register) whose linearizability check reached the step limit.
         object: Object,
     },
 }
@@ -39,7 +39,7 @@ pub enum Verdict {
 /// The amount of work that a linearizability check took.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Effort {
-    /// How often the search tried to extend an order by one operation.
+    /// How often the linearizability check tried to add one more operation to a candidate order of operations.
     pub steps: u64,
     /// The number of objects that were checked.
     pub objects: u64,
@@ -109,7 +109,7 @@ struct Search<'a> {
     steps_max: u64,
 }
 
-/// A backtracking frame: an operation that was added to the order, and the state before it.
+/// A backtracking frame of the linearizability search: an operation that was linearized, and the state before that operation.
 struct Frame {
     operation: usize,
     before: State,
@@ -386,7 +386,9 @@ impl Links {
         Links { next: (1..len + 3).collect(), previous: (0..len + 2).map(|n| n.saturating_sub(1)).collect() }
     }
 
-    /// Returns the smallest list element that is at least `number`. Precondition: `number` is 0, or `number - 1` is in the list.
+    /// Returns the smallest element of this linked list that is at least `number`.
+    ///
+    /// The lookup follows the link from `number - 1`, so that element must be in the list, unless `number` is 0.
     fn from(&self, number: usize) -> Option<usize> {
         let next = self.next[number];
         (next < self.previous.len() - 1).then(|| next - 1)

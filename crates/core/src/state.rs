@@ -93,8 +93,10 @@ pub(crate) struct Fitness {
 /// How long this node's disk takes for a write.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct DiskGauge {
-    /// The ticks since the last write became durable. While the disk is idle, the count restarts after each election timeout.
-    since_ticks: u64,
+    /// How many ticks the disk has worked on its current write. 0 while the disk is idle.
+    busy_ticks: u64,
+    /// How many ticks the disk has been idle. The count restarts after each election timeout.
+    idle_ticks: u64,
     /// A moving mean of the duration of recent writes, in sixteenths of a tick.
     mean_sixteenths: u64,
 }
@@ -114,25 +116,27 @@ impl DiskGauge {
     /// Advances the measurement of disk latency by `elapsed` ticks; `busy` says whether a write is pending. While the disk is idle, the mean latency
     /// is halved every `timeout` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, busy: bool, timeout: u64) {
-        self.since_ticks = self.since_ticks.saturating_add(elapsed);
-        if !busy && self.since_ticks >= timeout {
+        self.busy_ticks = if busy { self.busy_ticks.saturating_add(elapsed) } else { 0 };
+        self.idle_ticks = if busy { 0 } else { self.idle_ticks.saturating_add(elapsed) };
+        if self.idle_ticks >= timeout {
             self.mean_sixteenths /= 2;
-            self.since_ticks = 0;
+            self.idle_ticks = 0;
         }
     }
 
     /// Adds the duration of the write that just became durable to the moving mean.
     pub(crate) fn on_persisted(&mut self) {
-        let sample = self.since_ticks.min(u64::from(u32::MAX)) * 16;
+        let sample = self.busy_ticks.min(u64::from(u32::MAX)) * 16;
         // Subtract a quarter of the moving mean, rounded up, so that a small mean can still reach zero.
         self.mean_sixteenths -= self.mean_sixteenths.div_ceil(4);
         self.mean_sixteenths += sample / 4;
-        self.since_ticks = 0;
+        (self.busy_ticks, self.idle_ticks) = (0, 0);
     }
 
-    /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending (`busy`), the estimate is at least `since_ticks`.
+    /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending (`busy`), the estimate is at least the age
+    /// of that write.
     pub(crate) fn write_ticks(&self, busy: bool) -> u64 {
-        let under_way = if busy { self.since_ticks } else { 0 };
+        let under_way = if busy { self.busy_ticks } else { 0 };
         under_way.max(self.mean_sixteenths / 16)
     }
 }
@@ -167,3 +171,23 @@ impl Backoff {
 /// The minimum and the maximum length of a backoff period, in election timeouts.
 const BACKOFF_TIMEOUTS_MIN: u64 = 8;
 const BACKOFF_TIMEOUTS_MAX: u64 = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::DiskGauge;
+
+    /// Regression test: the idle time before a write counted as write latency, so a fast disk looked slow under a light load.
+    #[test]
+    fn idle_time_is_no_write_latency() {
+        let mut gauge = DiskGauge::default();
+        for _ in 0..50 {
+            gauge.on_tick(90, false, 100);
+            gauge.on_tick(2, true, 100);
+            assert_eq!(gauge.write_ticks(true), 2);
+            gauge.on_persisted();
+        }
+        assert!((1..=2).contains(&gauge.write_ticks(false)), "the mean is near the duration of a write");
+        (0..200).for_each(|_| gauge.on_tick(1, false, 100));
+        assert_eq!(gauge.write_ticks(false), 0, "the mean falls while the disk is idle");
+    }
+}

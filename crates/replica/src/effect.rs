@@ -127,7 +127,8 @@ pub enum Effect {
     },
     /// The recorded steps of a proposal with a trace context, for distributed tracing. The runtime may drop them.
     Traced(Box<LeaderTrace>),
-    /// An event that the runtime logs. Only `Fact::Members` needs an action: the runtime connects to the new members.
+    /// An event that the runtime logs. Two facts also need an action: after `Fact::Members` the runtime connects to the new members, and after
+    /// `Fact::Ignored` it closes the connection of the peer that sent the ignored message.
     Fact(Fact),
 }
 

@@ -161,7 +161,7 @@ pub struct Waiting {
 pub enum FetchPurpose {
     /// The entries are sent to a peer that needs older entries than those in memory.
     Peer(NodeId),
-    /// To send entries to a peer, so that the peer can repair its damaged log.
+    /// To send entries to a peer, so that the peer can repair its damaged log or, as a candidate that lacks these entries, become the leader.
     Repair(NodeId),
     /// The entries are read for this node's own state machine to apply, for example after a restart.
     Apply,

@@ -33,8 +33,9 @@ pub(crate) struct Fetch {
     come: u64,
     /// Snapshot pieces that wait for an earlier piece to arrive, by piece number. Invariant: each piece was requested.
     parked: BTreeMap<u64, Bytes>,
-    /// The number of the next snapshot piece to request. Invariant: all pieces that have arrived are below this number, and at most
-    /// `snapshot_window_len` pieces are requested but not yet stored.
+    /// The number of the next snapshot piece to request. A timeout resets it to the first missing piece, until the missing pieces are requested
+    /// again. Invariant at all other times: all pieces that have arrived are below this number, and at most `snapshot_window_len` pieces are
+    /// requested but not yet stored.
     asked: u64,
     /// The tick at which the retry timer was last restarted: when the transfer began, a piece was stored, or missing pieces were requested again.
     heard_tick: u64,

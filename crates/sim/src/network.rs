@@ -170,7 +170,7 @@ pub struct Network {
     /// The time of the last connection reset on each link. Messages that were in flight at that time are lost.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
     /// Used to drop messages that were sent before the sender restarted. Each link has two values:
-    /// - The start number of the sender's current process.
+    /// - The simulator's number for the sender's process (`Life::number`), for the last process from which the link accepted a message.
     /// - The send time of the first message that arrived from that process.
     heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     /// If set, the network drops all messages of this kind.

@@ -346,10 +346,11 @@ impl<S: StateMachine> ApplierWorker<S> {
             if error.kind() == std::io::ErrorKind::Unsupported {
                 return NodeError::TooNew(error.to_string());
             }
-            match not_restored(last, &error) {
-                error @ LogError::StateUnreadable { .. } => NodeError::Restore(error.to_string()),
-                error => failed(error),
+            let error = not_restored(last, &error);
+            if matches!(error, LogError::StateUnreadable { .. }) {
+                return NodeError::Restore(error.to_string());
             }
+            failed(error)
         })?;
         tracing::info!(last = %last, "restored a peer's snapshot");
         report(&self.inbox, Mail::Done(self.applier.restored()));

@@ -32,7 +32,7 @@ fn every_state_of_a_small_cluster_keeps_all_rules() {
     let single = bounds(1, 3, 2, 2);
     let single = Bounds { budgets: Budgets { heartbeats: 1, ..single.budgets }, ..single };
     for (bounds, states, depth) in
-        [(bounds(3, 1, 1, 1), 48_532, 23), (staying(bounds(3, 1, 1, 1)), 43_621, 24), (single, 1_040, 16)]
+        [(bounds(3, 1, 1, 1), 48_532, 23), (staying(bounds(3, 1, 1, 1)), 43_621, 24), (single, 1_087, 16)]
     {
         let found = explore(bounds);
         assert_eq!((found.ended, found.states, found.depth), (Ended::Complete, states, depth), "{bounds:?}");
@@ -79,7 +79,7 @@ fn every_state_with_snapshots_transfers_or_changes_keeps_all_rules() {
         (led(3, 1, broken_off), 1_942, 12),
         (led(3, 2, once(ONE_TRANSFER)), 1_635, 15),
         (led(3, 2, Budgets { crashes: 1, ..once(ONE_TRANSFER) }), 10_248, 16),
-        (changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE), 33_715, 32),
+        (changing(led(3, 2, once(ONE_CHANGE)), 0, REMOVE), 31_391, 31),
         (changing(led(3, 1, ONE_CHANGE), 1, VOTER), 56_128, 38),
         (changing(led(2, 1, ONE_CHANGE), 1, REPLACE), 295, 25),
         (changing(led(2, 1, Budgets { changes: 2, ..ONE_CHANGE }), 1, LEARNER), 639, 32),

@@ -62,7 +62,8 @@ pub struct Member {
     retired: bool,
     /// The node's highest start number that is both accepted by a peer and stored on the node's disk.
     start_shown: u64,
-    /// The peers that have accepted the node's handshake since the node's disk was replaced by an older copy. `None` if the disk was never replaced.
+    /// The peers that have accepted the node's handshake since the node's disk was replaced by an older copy. `None` if the disk was never replaced,
+    /// or if the node has recovered from that.
     accepted_by: Option<BTreeSet<NodeId>>,
     /// An earlier copy of the node's disk, which a fault may restore later.
     copy: Option<DiskCopy>,
@@ -180,8 +181,8 @@ impl Member {
         self.running.as_ref().map(|running| (running.life(), running.incarnation()))
     }
 
-    /// Whether all peers in `nodes` have accepted this node's handshake since an older copy replaced its disk. True if the disk was never replaced.
-    pub fn is_known_to(&self, nodes: &[NodeId]) -> bool {
+    /// Whether all peers in `nodes` have accepted this node's handshake since an older copy replaced its disk. True if the disk was not replaced.
+    fn is_known_to(&self, nodes: &[NodeId]) -> bool {
         let accepted = |accepted_by: &BTreeSet<NodeId>| {
             nodes.iter().all(|node| *node == self.node || accepted_by.contains(node))
         };
@@ -595,8 +596,11 @@ impl Member {
             && !scene.checks.is_damaged(self.node)
             && !scene.checks.is_older_copy(self.node)
             && self.older.is_none()
+            // Even a copy that lacks no entry has an outdated start number. A peer that sees this number makes the node stop voting.
+            && self.is_known_to(&scene.nodes)
         {
             scene.count("damage: all that was lost is back");
+            self.accepted_by = None;
             self.store = Store::Sound;
             self.was_repaired = true;
         }

@@ -341,9 +341,7 @@ impl World {
 
     /// Whether a fault may now start a node on an older copy of its disk. That needs all disks intact, so that no entry loses its last copy.
     fn may_lose_entries(&self) -> bool {
-        let nodes = &self.scene.nodes;
-        let sound =
-            self.members.values().all(|member| member.store() == Store::Sound && member.is_known_to(nodes));
+        let sound = self.members.values().all(|member| member.store() == Store::Sound);
         self.scene.is_faulty() && sound && !self.scene.members_change
     }
 

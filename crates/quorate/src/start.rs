@@ -625,3 +625,17 @@ const SNAPSHOT_PIN: Duration = Duration::from_secs(120);
 const MEMBERS_LEN_MAX: usize = 31;
 /// How long the node waits before it retries a refused proposal or read. A random time of up to the same length is added.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::types::NodeId;
+
+    /// Peers store both values. They would refuse a node whose newer program computes other values.
+    #[test]
+    fn the_cluster_id_and_the_incarnation_for_a_peer_never_change() {
+        let [one, two] = [1, 2].map(|id| NodeId::checked(id).unwrap());
+        let cluster = super::cluster_id("shop", &[one, two].into());
+        assert_eq!(u128::from_be_bytes(cluster.0), 0xf054cb3d5417f4ebf5bbcff6488687e6);
+        assert_eq!(super::incarnation_for(7, two), 0xb94052c2cd8e3ea96becf0400ad153b7);
+    }
+}

@@ -108,6 +108,17 @@ mod tests {
         assert!(ann.own_session(7) != bob.own_session(7) && ann.own_session(7) != ann.own_session(8));
     }
 
+    /// A client may send its retry to a node with a newer program. That node must compute the same request id.
+    #[test]
+    fn the_ids_of_a_caller_never_change() {
+        let ann = Caller { name: "ann".to_owned(), grants: Vec::new(), token: None };
+        let key = |text: &str| RequestId::Key(Bytes::from(text.to_owned()));
+        assert_eq!(ann.own_request(key("1")), key("adad776c73143ea4:1"));
+        let hashed = key("dc7a8e3a46bd0fe937c9a8000237a4c38a0e153d62f2c20252aaca84a55f460e");
+        assert_eq!(ann.own_request(key(&"k".repeat(64))), hashed);
+        assert_eq!(ann.own_session(7), 0x42a6c523555d87dd91a82186bf42098e);
+    }
+
     #[test]
     fn the_first_part_of_the_actor_is_always_the_caller() {
         let ann = Caller { name: "ann".to_owned(), grants: Vec::new(), token: None };

@@ -124,9 +124,7 @@ impl App {
         }
         let birth_ms = self.node.read_stale(Registry::feed_birth_ms).await.map(|found| found.value);
         let Ok(Some(birth_ms)) = birth_ms else { return 0 };
-        let id = self.node.cluster_id().to_string();
-        let digest = Sha256::new().chain_update(id).chain_update(birth_ms.to_le_bytes()).finalize();
-        *self.feed_word.get_or_init(|| u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]]))
+        *self.feed_word.get_or_init(|| word_of(&self.node.cluster_id().to_string(), birth_ms))
     }
 
     /// Validates a feed position from a client and returns its `Place`. Without a position, returns the current end of the feed.
@@ -185,6 +183,12 @@ fn command_without_effect() -> Command {
     Command::Hook { name: "none".to_owned(), change }
 }
 
+/// The first four bytes of the SHA-256 over the cluster id and the start time of the change feed. Each position in the feed contains this number.
+fn word_of(cluster: &str, birth_ms: u64) -> u32 {
+    let digest = Sha256::new().chain_update(cluster).chain_update(birth_ms.to_le_bytes()).finalize();
+    u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]])
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
@@ -197,6 +201,12 @@ mod tests {
     use crate::app::App;
     use crate::config::ServerConfig;
     use crate::routes::tests::Guarded;
+
+    /// Clients store their position in the change feed. A node with a newer program must still accept it.
+    #[test]
+    fn the_number_that_identifies_a_feed_never_changes() {
+        assert_eq!(super::word_of("c1", 7), 0xd4db8580);
+    }
 
     /// Regression test. The server starts the change feed with a dummy command, which uses the webhook name `none`. This command used to remove a
     /// real webhook with that name.

@@ -124,3 +124,17 @@ fn choose_id(machine: &str, request_id: Option<&RequestId>) -> Result<String, Fa
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate::RequestId;
+
+    /// A client may send its retry to a node with a newer program. That node must choose the same instance id.
+    #[test]
+    fn the_instance_id_for_a_request_id_never_changes() {
+        let chosen = |request_id| super::choose_id("door", Some(&request_id)).unwrap();
+        assert_eq!(chosen(RequestId::Key("k".into())), "13149a4bd436f377785ad5f637d0d10a");
+        let session = RequestId::Session { session: 7, sequence: 3, acknowledged: 2 };
+        assert_eq!(chosen(session), "3758d2a87e57a9706cea362c8c7b73ca");
+    }
+}

@@ -123,19 +123,22 @@ async fn large_context(app: &App, taken: &TakenReply) -> Result<Map<String, Valu
 fn headers_of(call: &Call, attempt: u64) -> Result<WriteHeaders, Failure> {
     let mut headers = call.write_headers()?;
     if attempt > 0 {
-        headers.request_id = headers.request_id.map(|first| {
-            let mut hash = Sha256::new().chain_update(attempt.to_le_bytes());
-            match first {
-                RequestId::Key(key) => hash.update(key),
-                RequestId::Session { session, sequence, .. } => {
-                    hash.update(session.to_le_bytes());
-                    hash.update(sequence.to_le_bytes());
-                }
-            }
-            RequestId::Key(Bytes::copy_from_slice(&hash.finalize()))
-        });
+        headers.request_id = headers.request_id.map(|first| id_of_attempt(first, attempt));
     }
     Ok(headers)
+}
+
+/// Computes the request id of a later attempt to take an instance, from the id of the first attempt.
+fn id_of_attempt(first: RequestId, attempt: u64) -> RequestId {
+    let mut hash = Sha256::new().chain_update(attempt.to_le_bytes());
+    match first {
+        RequestId::Key(key) => hash.update(key),
+        RequestId::Session { session, sequence, .. } => {
+            hash.update(session.to_le_bytes());
+            hash.update(sequence.to_le_bytes());
+        }
+    }
+    RequestId::Key(Bytes::copy_from_slice(&hash.finalize()))
 }
 
 /// `DELETE /v1/machines/{machine}/instances/{id}`: deletes an instance with its history.
@@ -165,3 +168,24 @@ pub(crate) async fn delete(app: App, call: Call) -> Result<Response, Failure> {
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 /// A waiting `take` request checks again for a matching instance after this time, even if no new log entry was applied.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests {
+    use quorate::RequestId;
+    use quorate_api::signed::to_hex;
+
+    /// A client may send its retry to a node with a newer program. With other request ids, that node would take a second instance.
+    #[test]
+    fn the_request_id_of_an_attempt_never_changes() {
+        let second = |first| match super::id_of_attempt(first, 1) {
+            RequestId::Key(key) => to_hex(&key),
+            RequestId::Session { .. } => panic!("a later attempt has a key"),
+        };
+        assert_eq!(
+            second(RequestId::Key("k".into())),
+            "95d6b7920c5acf9a9b3032984a47488c4bc3d33cb4e9ce353a7a6a50ffd7ab06"
+        );
+        let session = RequestId::Session { session: 7, sequence: 3, acknowledged: 2 };
+        assert_eq!(second(session), "7b93acdbe7a5d2c53b708c8bebc32c06e15488d638cfcbb277c88decdba2a198");
+    }
+}

@@ -70,3 +70,18 @@ fn count(names: &mut BTreeMap<String, u64>, name: Option<String>) {
         names.insert(name, 1);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Progress, Source, scan};
+
+    /// A user may continue an import with a newer program. With another session id, that program would apply the first rows again.
+    #[test]
+    fn the_session_id_of_a_file_never_changes() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("rows.csv");
+        std::fs::write(&path, "id,event\n1,open\n").unwrap();
+        let found = scan(&Source::open(&path).unwrap(), "door", &mut Progress::check(0)).unwrap();
+        assert_eq!(found.session, 0xbe75d00b0e682df1f52c31098b5622d7);
+    }
+}

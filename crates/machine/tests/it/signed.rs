@@ -78,6 +78,13 @@ fn cluster() -> Driver {
     driver
 }
 
+/// A client may send its retry to a node with a newer program. That node must compute the same request id.
+#[test]
+fn the_request_id_of_a_signed_proposal_never_changes() {
+    let key = "252b2e6afcd6f1efcbc60774122f587b1e639c4785f15cd7c7dbbbe4c548be3e";
+    assert_eq!(sign(&start(), 1).read().unwrap().request_id(), RequestId::Key(key.into()));
+}
+
 #[test]
 fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
     let mut driver = cluster();

@@ -6,14 +6,12 @@
 
 use std::fmt::Write as _;
 
-use sha2::{Digest, Sha256};
-
 use crate::hash::Hash;
 use crate::value::{Member, Value};
 
 /// The SHA-256 of a text.
 pub(crate) fn hash_of(text: &str) -> Hash {
-    Hash(Sha256::digest(text.as_bytes()).into())
+    Hash::of(&[text.as_bytes()])
 }
 
 /// The canonical text of a value.

@@ -10,7 +10,6 @@ use quorate_api::signed::{PURPOSE, Proof, SignedText, to_hex};
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::DecodeError;
 use ring::signature::{ED25519, UnparsedPublicKey};
-use sha2::{Digest, Sha256};
 
 use crate::check_error::{CheckError, at_most};
 use crate::command::{DATA_BYTES_MAX, Proposal, Wish};
@@ -151,9 +150,8 @@ impl SignedProposal {
 impl Statement {
     /// The request id, derived from the signer and the signed idempotency key. A retry has the same id, so it gets the original reply.
     pub fn request_id(&self) -> RequestId {
-        let hash = Sha256::new().chain_update(PURPOSE).chain_update([0]).chain_update(&self.by);
-        let hash = hash.chain_update([0]).chain_update(&self.key).finalize();
-        RequestId::Key(Hash(hash.into()).to_string().into())
+        let hash = Hash::of(&[PURPOSE.as_bytes(), &[0], self.by.as_bytes(), &[0], self.key.as_bytes()]);
+        RequestId::Key(hash.to_string().into())
     }
 }
 

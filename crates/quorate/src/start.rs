@@ -26,7 +26,7 @@ use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::status::Histogram;
 use quorate_transport::{Endpoint, Inbound, Lane, Link, LinkEvent, Listener, Opener, Shown, TransportConfig};
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -390,15 +390,14 @@ pub fn cluster_of_one(token: &str, id: u64) -> Option<ClusterId> {
 /// Computes the cluster id: the first 16 bytes of SHA-256 over `token` (from `NodeBuilder::cluster`) and the ids of the
 /// initial members. All members get the same id without communicating.
 pub(crate) fn cluster_id(token: &str, voters: &BTreeSet<NodeId>) -> ClusterId {
-    let mut hash = Sha256::new();
-    hash.update((token.len() as u64).to_le_bytes());
-    hash.update(token);
-    for voter in voters {
-        hash.update(voter.get().to_le_bytes());
-    }
-    let mut id = [0; 16];
-    id.copy_from_slice(&hash.finalize()[..16]);
-    ClusterId(id)
+    let mut bytes = [&(token.len() as u64).to_le_bytes(), token.as_bytes()].concat();
+    bytes.extend(voters.iter().flat_map(|voter| voter.get().to_le_bytes()));
+    ClusterId(short_hash(&bytes))
+}
+
+/// The first 16 bytes of the SHA-256 of `bytes`.
+fn short_hash(bytes: &[u8]) -> [u8; 16] {
+    *digest(&SHA256, bytes).as_ref().first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
 /// Binds the socket that accepts peer connections. The work runs on `links`, the Tokio runtime for these connections.
@@ -492,12 +491,7 @@ fn endpoint(
 /// Derives the incarnation (the random id of the data folder) that this node presents to `peer`: the first 16 bytes of SHA-256 over the real
 /// incarnation and the peer's id. Each peer sees a different value, so it cannot use that value to impersonate this node to another peer.
 fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
-    let mut hash = Sha256::new();
-    hash.update(incarnation.to_le_bytes());
-    hash.update(peer.get().to_le_bytes());
-    let mut shown = [0; 16];
-    shown.copy_from_slice(&hash.finalize()[..16]);
-    u128::from_le_bytes(shown)
+    u128::from_le_bytes(short_hash(&[&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat()))
 }
 
 /// Returns a function that starts a link to a peer. The link keeps reconnecting until it is cancelled.

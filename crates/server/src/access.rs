@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use axum::http::request::Parts;
-use axum::http::{HeaderMap, header};
+use hyper::http::request::Parts;
+use hyper::http::{HeaderMap, header};
 use quorate::ReadError;
 use quorate_api::access::{Grant, Role};
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{Hash, Principals, Registry};
 use quorate_tls::{Holder, Shown};
-use sha2::{Digest, Sha256};
 
 use crate::app::{App, within};
 use crate::call::read_path;
@@ -65,7 +64,7 @@ async fn identify(
 ) -> Result<(Caller, Option<ReadError>), Failure> {
     if let Some(token) = bearer_token(headers)? {
         let table = table(app).await.map_err(|error| Failure::read(&error))?;
-        let token = Hash(Sha256::digest(token).into());
+        let token = Hash::of(&[token]);
         let found = table.by_token(token);
         let (name, principal) = found
             .ok_or_else(|| unauthenticated("the token is not valid: it was revoked, or is incomplete"))?;
@@ -227,8 +226,9 @@ mod tests {
     use std::io;
     use std::sync::Arc;
 
-    use axum::body::Body;
-    use axum::extract::Request;
+    use axum_core::body::Body;
+    use axum_core::extract::Request;
+    use http_body_util::BodyExt;
     use quorate_api::access::Grant;
     use quorate_machine::{AccessChange, Command, Hash, Principal};
     use tokio::sync::mpsc;
@@ -267,7 +267,7 @@ mod tests {
         };
         let server = async {
             let answered = answer(&guarded.app, &connection, request.unwrap()).await;
-            axum::body::to_bytes(answered.into_body(), 1 << 20).await.unwrap()
+            answered.into_body().collect().await.unwrap().to_bytes()
         };
         String::from_utf8_lossy(&tokio::join!(server, client).0).into_owned()
     }

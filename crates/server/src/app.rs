@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use axum::http::{HeaderName, HeaderValue};
-use axum::response::{IntoResponse, Response};
+use axum_core::response::{IntoResponse, Response};
+use hyper::http::{HeaderName, HeaderValue};
 use quorate::{EntryId, Node, Pending, Proposal, ProposeError, Proposed, ReadError, Stale};
 use quorate_api::cluster::SettingValue;
 use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};

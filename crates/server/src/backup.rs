@@ -1,6 +1,6 @@
 //! `GET /v1/backup`: streams a snapshot file from the disk to the client. At most two chunks of the file are in memory.
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::BackupError;
 use quorate_api::problem::ProblemCode;
 use tokio::sync::mpsc;

@@ -4,8 +4,8 @@ use std::io;
 use std::mem::take;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::response::Response;
+use axum_core::body::Body;
+use axum_core::response::Response;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use quorate_api::batch::BatchLine;

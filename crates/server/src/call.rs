@@ -5,13 +5,12 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::Query;
-use axum::http::request::Parts;
-use axum::http::{HeaderMap, header};
+use axum_core::body::Body;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
+use hyper::http::request::Parts;
+use hyper::http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
 use quorate::RequestId;
 use quorate_api::access::Role;
@@ -370,15 +369,9 @@ pub(crate) fn overloaded() -> Failure {
     )
 }
 
-fn read_query(uri: &axum::http::Uri) -> Result<BTreeMap<String, String>, Failure> {
-    if uri.query().is_none() {
-        return Ok(BTreeMap::new());
-    }
-    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| {
-        Failure::malformed("the parameters after `?` cannot be read", "write name=value, joined by `&`")
-    })?;
+fn read_query(uri: &hyper::http::Uri) -> Result<BTreeMap<String, String>, Failure> {
     let mut query = BTreeMap::new();
-    for (name, value) in pairs {
+    for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned() {
         if query.insert(name.clone(), value).is_some() {
             return Err(Failure::malformed(format!("the parameter `{name}` was sent twice"), "give it once"));
         }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorate::RequestId;
 use quorate_api::access::{Grant, Role};
 use quorate_api::header::{ACTOR_BYTES_MAX, KEY_BYTES_MAX};
+use quorate_api::signed::to_hex;
 use quorate_machine::Hash;
-use sha2::{Digest, Sha256};
 
 use crate::problem::Failure;
 
@@ -59,30 +59,29 @@ impl Caller {
                 RequestId::Session { session: self.own_session(session), sequence, acknowledged }
             }
             RequestId::Key(key) => {
-                let mut own = format!("{}:", hex(&self.hash(b"key")[..8])).into_bytes();
+                let mut own = format!("{}:", to_hex(&self.hash(b"key").first::<8>())).into_bytes();
                 own.extend_from_slice(&key);
                 // The new key is the idempotency key with a prefix that identifies the caller. An instance's history shows the new key, so it should
                 // stay readable. Replace it by its hash only if it is too long.
                 let fits = own.len() <= KEY_BYTES_MAX;
-                RequestId::Key(Bytes::from(if fits { own } else { hex(&Sha256::digest(&own)).into_bytes() }))
+                RequestId::Key(Bytes::from(if fits {
+                    own
+                } else {
+                    Hash::of(&[&own]).to_string().into_bytes()
+                }))
             }
         }
     }
 
     /// Scopes a session id to this caller, so that the sessions of different callers cannot collide.
     pub(crate) fn own_session(&self, session: u128) -> u128 {
-        let hash = self.hash(&session.to_be_bytes());
-        u128::from_be_bytes(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
+        u128::from_be_bytes(self.hash(&session.to_be_bytes()).first())
     }
 
-    fn hash(&self, what: &[u8]) -> [u8; 32] {
+    fn hash(&self, what: &[u8]) -> Hash {
         // The zero byte is an unambiguous separator, because a name never contains it.
-        Sha256::new().chain_update(&self.name).chain_update([0]).chain_update(what).finalize().into()
+        Hash::of(&[self.name.as_bytes(), &[0], what])
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::{ClusterError, MemberStatus, NodeStatus, ProposeError};
 use quorate_api::cluster::{ClusterStatus, Member, MemberFailed, NodeConfig, OpenSession, SessionOpened};
 use quorate_api::header::{format_session, parse_session};

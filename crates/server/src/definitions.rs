@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use axum::http::HeaderValue;
-use axum::http::header::CONTENT_TYPE;
-use axum::response::Response;
+use axum_core::response::Response;
+use hyper::http::HeaderValue;
+use hyper::http::header::CONTENT_TYPE;
 use quorate::Proposed;
 use quorate_api::access::Role;
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};

@@ -7,8 +7,7 @@
 use quorate::ReadError;
 use quorate_api::feed::{Event, EventFilter, Place, Position};
 use quorate_api::problem::Fate;
-use quorate_machine::{Command, FEED_LEVEL, FeedEvent, FeedPage, HookChange, QueryError, Registry};
-use sha2::{Digest, Sha256};
+use quorate_machine::{Command, FEED_LEVEL, FeedEvent, FeedPage, Hash, HookChange, QueryError, Registry};
 use tokio::sync::mpsc;
 
 use crate::app::App;
@@ -185,8 +184,7 @@ fn command_without_effect() -> Command {
 
 /// The first four bytes of the SHA-256 over the cluster id and the start time of the change feed. Each position in the feed contains this number.
 fn word_of(cluster: &str, birth_ms: u64) -> u32 {
-    let digest = Sha256::new().chain_update(cluster).chain_update(birth_ms.to_le_bytes()).finalize();
-    u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]])
+    u32::from_le_bytes(Hash::of(&[cluster.as_bytes(), &birth_ms.to_le_bytes()]).first())
 }
 
 #[cfg(test)]

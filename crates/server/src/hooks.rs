@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::http::{HeaderMap, Request, StatusCode, Uri, header};
-use axum::response::Response;
+use axum_core::response::Response;
 use bytes::Bytes;
 use http_body_util::Full;
+use hyper::http::{HeaderMap, Request, StatusCode, Uri, header};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;

@@ -1,11 +1,11 @@
 //! The routes for instances, except for proposals.
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::{Proposed, RequestId};
 use quorate_api::instance::{CreateInstance, ListPage};
 use quorate_api::outcome::Creation;
-use quorate_machine::{CONTEXT_LEVEL, Command, Filter, Reply};
-use sha2::{Digest, Sha256};
+use quorate_api::signed::to_hex;
+use quorate_machine::{CONTEXT_LEVEL, Command, Filter, Hash, Reply};
 
 use crate::app::App;
 use crate::call::{Call, write_cursor};
@@ -101,28 +101,13 @@ fn choose_id(machine: &str, request_id: Option<&RequestId>) -> Result<String, Fa
             tracing::error!(%error, "the operating system returned no random bytes");
             Failure::internal(quorate_api::problem::Fate::NotAccepted)
         })?,
-        Some(request_id) => {
-            let mut hasher = Sha256::new();
-            hasher.update(machine.as_bytes());
-            match request_id {
-                RequestId::Key(key) => {
-                    hasher.update([0, 0]);
-                    hasher.update(key);
-                }
-                RequestId::Session { session, sequence, acknowledged: _ } => {
-                    hasher.update([0, 1]);
-                    hasher.update(session.to_be_bytes());
-                    hasher.update(sequence.to_be_bytes());
-                }
-            }
-            bytes.copy_from_slice(&hasher.finalize()[..16]);
+        Some(RequestId::Key(key)) => bytes = Hash::of(&[machine.as_bytes(), &[0, 0], key]).first(),
+        Some(RequestId::Session { session, sequence, acknowledged: _ }) => {
+            bytes = Hash::of(&[machine.as_bytes(), &[0, 1], &session.to_be_bytes(), &sequence.to_be_bytes()])
+                .first();
         }
     }
-    Ok(hex(&bytes))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    Ok(to_hex(&bytes))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate_api::log::{LogLevel, LogLevelSet};
 use quorate_api::problem::ProblemCode;
 use quorate_api::text::{plain, plain_json};

@@ -1,6 +1,6 @@
 //! `/v1/machines/{machine}/migration`: instances of older versions move to the newest version.
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::Proposed;
 use quorate_api::migration::{MigrationBatch, MigrationFailure};
 use quorate_machine::{CONTEXT_LEVEL, Command, Migrated, Reply};

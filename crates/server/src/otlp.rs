@@ -3,10 +3,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::http::{Request, Uri, header};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1::handshake;
+use hyper::http::{Request, Uri, header};
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use prometheus_client::metrics::counter::Counter;

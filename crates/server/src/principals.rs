@@ -1,6 +1,6 @@
 //! The routes for principals: list, add, revoke.
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate_api::access::{AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role};
 use quorate_api::problem::ProblemCode;
 use quorate_api::signed::{AddKey, from_hex, to_hex};

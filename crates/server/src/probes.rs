@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::Stale;
 use quorate_api::cluster::{Health, HealthCheck};
 use quorate_api::diagnosis::{self, FindingCode};

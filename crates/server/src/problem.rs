@@ -1,7 +1,7 @@
 //! Translates errors into HTTP error answers (problems, RFC 9457). A problem never shows internals of the server.
 
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum_core::response::{IntoResponse, Response};
+use hyper::http::{HeaderValue, StatusCode, header};
 use quorate::{ClusterError, ClusterRefusal, Fate, ProposeError, ReadError};
 use quorate_api::problem::{self, MEDIA_TYPE, Place, Problem, ProblemCode};
 use quorate_api::strict::json_fault;
@@ -397,8 +397,8 @@ mod tests {
     /// After 429 and 503 a retry may succeed, so the answer has the header `Retry-After`.
     #[test]
     fn temporary_failures_have_a_retry_after_header() {
-        use axum::http::header::RETRY_AFTER;
-        use axum::response::IntoResponse;
+        use axum_core::response::IntoResponse;
+        use hyper::http::header::RETRY_AFTER;
         for error in propose_errors() {
             let response = Failure::propose(&error).into_response();
             let tells = response.headers().contains_key(RETRY_AFTER);

@@ -1,6 +1,6 @@
 //! `POST /v1/machines/{machine}/instances/{id}/proposals`: translates the request into a command and the reply into an outcome.
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::Proposed;
 use quorate_api::access::roles_for;
 use quorate_api::header::QUORATE_SIGNATURE;

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::LazyLock;
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use quorate::Node;
 use quorate_machine::Registry;
@@ -50,7 +50,7 @@ pub(crate) fn plain(value: Option<Value>) -> String {
 }
 
 /// A boxed standard gRPC service: health or reflection.
-type Other = BoxCloneSyncService<Request, axum::http::Response<tonic::body::Body>, Infallible>;
+type Other = BoxCloneSyncService<Request, hyper::http::Response<tonic::body::Body>, Infallible>;
 
 /// The standard gRPC services: health and reflection.
 #[derive(Clone)]

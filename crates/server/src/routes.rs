@@ -2,9 +2,9 @@
 
 use std::pin::Pin;
 
-use axum::body::Body;
-use axum::http::{HeaderValue, Method, Uri};
-use axum::response::Response;
+use axum_core::body::Body;
+use axum_core::response::Response;
+use hyper::http::{HeaderValue, Method, Uri};
 use quorate_api::access::Role;
 use quorate_api::problem::ProblemCode;
 use serde::Serialize;
@@ -439,11 +439,11 @@ pub(crate) mod tests {
     use std::sync::Arc;
     use std::time::{Duration, Instant};
 
-    use axum::body::Body;
-    use axum::extract::Request;
+    use axum_core::body::Body;
+    use axum_core::extract::Request;
+    use http_body_util::BodyExt;
     use quorate_api::access::{Grant, Role};
     use quorate_machine::{AccessChange, Command, Hash, Principal};
-    use sha2::{Digest, Sha256};
     use tempfile::TempDir;
 
     use super::ROUTES;
@@ -509,7 +509,7 @@ pub(crate) mod tests {
             server.node().wait(|status| status.feature_level == u64::from(level)).await.unwrap();
             for (number, grant) in grants.iter().enumerate() {
                 let name = format!("p{number}");
-                let token = Some(Hash(Sha256::digest(&name).into()));
+                let token = Some(Hash::of(&[name.as_bytes()]));
                 let principal = Principal { token, grants: vec![grant.clone()], key: None };
                 let add = Command::Access(AccessChange::Add { name, principal });
                 server.node().propose(add).await.unwrap();
@@ -540,7 +540,7 @@ pub(crate) mod tests {
             let request = request.body(Body::from(body.to_owned())).unwrap();
             let answer = answer(&self.app, &Arc::new(connection), request).await;
             let status = answer.status().as_u16();
-            let body = axum::body::to_bytes(answer.into_body(), 1 << 20).await.unwrap();
+            let body = answer.into_body().collect().await.unwrap().to_bytes();
             (status, String::from_utf8_lossy(&body).into_owned())
         }
     }
@@ -658,7 +658,7 @@ pub(crate) mod tests {
         }
         let server = servers.pop().unwrap();
         server.node().wait(|status| status.feature_level >= 4).await.unwrap();
-        let token = Some(Hash(Sha256::digest("p0").into()));
+        let token = Some(Hash::of(&[b"p0"]));
         let principal = Principal { token, grants: vec![Grant::operator()], key: None };
         let add = AccessChange::Add { name: "p0".to_owned(), principal };
         server.node().propose(Command::Access(add)).await.unwrap();
@@ -692,8 +692,7 @@ pub(crate) mod tests {
         let caller = Caller { name: "p0".to_owned(), grants: vec![Grant::operator()], token };
         let ended = crate::access::recheck(&guarded.app, Some(&caller)).await.unwrap_err();
         assert_eq!(ended.code(), quorate_api::problem::ProblemCode::NoLeader);
-        let feed =
-            tokio::time::timeout(Duration::from_secs(60), axum::body::to_bytes(feed.into_body(), 1 << 20));
+        let feed = tokio::time::timeout(Duration::from_secs(60), feed.into_body().collect());
         feed.await.expect("the open feed ends").unwrap();
         guarded.server.shutdown_with_all().await;
     }

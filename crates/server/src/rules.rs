@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
-use axum::extract::Request;
-use axum::http::header;
+use axum_core::extract::Request;
+use hyper::http::header;
 use quorate_api::problem::ProblemCode;
 
 use crate::audit::Audit;
@@ -81,8 +81,8 @@ fn host(authority: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
-    use axum::extract::Request;
+    use axum_core::body::Body;
+    use axum_core::extract::Request;
 
     use super::Hosts;
     use crate::config::ServerConfig;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::Uri;
+use hyper::http::Uri;
 use quorate::Reads;
 
 use crate::config::{MemberSettings, ServerConfig};

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::{ClusterError, Level};
 use quorate_api::cluster::{AddMember, LeaderIs, MemberAdded, MemberChanged, Transfer};
 

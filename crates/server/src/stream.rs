@@ -5,11 +5,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::{HeaderValue, header};
-use axum::response::Response;
+use axum_core::body::Body;
+use axum_core::response::Response;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
+use hyper::http::{HeaderValue, header};
 use tokio::sync::mpsc;
 
 use crate::connection::Exchange;

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
+use axum_core::response::Response;
 use bytes::Bytes;
 use quorate::{Proposed, RequestId, Stale};
 use quorate_api::access::roles_for;
 use quorate_api::header::QUORATE_AGE_MS;
 use quorate_api::take::{Deletion, TakeOutcome, Taken};
-use quorate_machine::{CONTEXT_LEVEL, Command, Registry, Reply, Take, TakenReply};
+use quorate_machine::{CONTEXT_LEVEL, Command, Hash, Registry, Reply, Take, TakenReply};
 use serde_json::{Map, Value};
-use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use crate::app::{App, now_ms};
@@ -130,15 +129,14 @@ fn headers_of(call: &Call, attempt: u64) -> Result<WriteHeaders, Failure> {
 
 /// Computes the request id of a later attempt to take an instance, from the id of the first attempt.
 fn id_of_attempt(first: RequestId, attempt: u64) -> RequestId {
-    let mut hash = Sha256::new().chain_update(attempt.to_le_bytes());
-    match first {
-        RequestId::Key(key) => hash.update(key),
+    let attempt = attempt.to_le_bytes();
+    let hash = match first {
+        RequestId::Key(key) => Hash::of(&[&attempt, &key]),
         RequestId::Session { session, sequence, .. } => {
-            hash.update(session.to_le_bytes());
-            hash.update(sequence.to_le_bytes());
+            Hash::of(&[&attempt, &session.to_le_bytes(), &sequence.to_le_bytes()])
         }
-    }
-    RequestId::Key(Bytes::copy_from_slice(&hash.finalize()))
+    };
+    RequestId::Key(Bytes::copy_from_slice(&hash.0))
 }
 
 /// `DELETE /v1/machines/{machine}/instances/{id}`: deletes an instance with its history.

@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use axum::http::{Method, header};
-use axum::response::{IntoResponse, Response};
+use axum_core::response::{IntoResponse, Response};
+use hyper::http::{Method, header};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
@@ -183,7 +183,8 @@ const DURATION_BUCKETS_S: [f64; 15] =
 
 #[cfg(test)]
 mod tests {
-    use axum::response::IntoResponse;
+    use axum_core::response::IntoResponse;
+    use http_body_util::BodyExt;
 
     use super::guarded;
 
@@ -191,7 +192,7 @@ mod tests {
     async fn a_handler_that_panics_is_answered_and_says_nothing_of_it() {
         let answer = guarded(async { panic!("a secret") }).await;
         assert_eq!(answer.status(), 500);
-        let body = axum::body::to_bytes(answer.into_body(), 4096).await.unwrap();
+        let body = answer.into_body().collect().await.unwrap().to_bytes();
         let text = String::from_utf8_lossy(&body).into_owned();
         assert!(text.contains(r#""code":"internal""#) && text.contains(r#""fate":"unknown""#), "{text}");
         assert!(!text.contains("secret"), "{text}");

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use axum::extract::Request;
-use axum::http::{HeaderMap, Method};
+use axum_core::extract::Request;
+use hyper::http::{HeaderMap, Method};
 use quorate_api::header::{BAGGAGE, TRACEPARENT};
 use tokio::sync::broadcast;
 

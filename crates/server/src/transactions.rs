@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::response::Response;
+use axum_core::response::Response;
 use quorate::Proposed;
 use quorate_api::access::{Role, roles_for};
 use quorate_api::batch::LineOutcome;

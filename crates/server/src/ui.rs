@@ -1,8 +1,8 @@
 //! The web console at `/ui/`, which shows the cluster and its machines. Its files contain no secrets and need no authentication; the page calls the
 //! HTTP interface with the rights of its user.
 
-use axum::http::{HeaderValue, header};
-use axum::response::{IntoResponse, Redirect, Response};
+use axum_core::response::{IntoResponse, Response};
+use hyper::http::{HeaderValue, StatusCode, header};
 use quorate_api::access::Access;
 use quorate_api::problem::ProblemCode;
 
@@ -12,7 +12,7 @@ use crate::problem::{Failure, json};
 
 /// `GET /ui`: redirects to `/ui/`, because the relative URLs on the page need the trailing slash.
 pub(crate) async fn redirect(_: App, _: Call) -> Result<Response, Failure> {
-    Ok(Redirect::permanent("/ui/").into_response())
+    Ok((StatusCode::PERMANENT_REDIRECT, [(header::LOCATION, "/ui/")]).into_response())
 }
 
 /// `GET /ui/`: the HTML page of the web console.

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::response::Response;
+use axum_core::response::Response;
 use bytes::Bytes;
 use quorate_api::access::Role;
 use quorate_api::feed::{EventFilter, Position};

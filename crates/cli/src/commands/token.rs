@@ -4,8 +4,8 @@ use quorate_api::access::{AddPrincipal, Grant, Role};
 use quorate_api::meaning::Exit;
 use quorate_api::signed::to_hex;
 use quorate_client::ClientError;
+use quorate_machine::Hash;
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 
 use crate::args::TokenCommand;
 use crate::context::Context;
@@ -60,7 +60,7 @@ async fn create(
         }
     }
     let token = if certificate { None } else { Some(random_token()?) };
-    let token_sha256 = token.as_ref().map(|token| to_hex(&Sha256::digest(token)));
+    let token_sha256 = token.as_ref().map(|token| Hash::of(&[token.as_bytes()]).to_string());
     let add = AddPrincipal { roles, token_sha256 };
     context.client.add_principal(name, &add).await.map_err(|error| failure(error, name))?;
     if context.client.principals().await.is_ok_and(|list| list.principals.len() == 1) {

@@ -1,21 +1,18 @@
 //! The web console of a `dev` cluster: the console of the nodes, with buttons to kill, pause and start them. It must work
 //! while a node is down, so this program serves it and forwards each API request to a running node.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::{Path, RawQuery, Request, State as Shared};
-use axum::http::uri::PathAndQuery;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
-use axum::middleware::{Next, from_fn};
-use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum_core::body::Body;
+use axum_core::response::{IntoResponse, Response};
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
+use hyper::http::uri::PathAndQuery;
+use hyper::service::service_fn;
+use hyper::{HeaderMap, Method, StatusCode, Version, header};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_api::problem::{Fate, MEDIA_TYPE, Problem, ProblemCode};
 use quorate_server::console_file;
 use serde::Serialize;
@@ -25,6 +22,7 @@ use tokio::sync::Semaphore;
 use crate::dev::process::{DevNode, Order, State};
 
 type Nodes = Arc<Vec<DevNode>>;
+type Request = hyper::Request<Incoming>;
 
 /// The state of a node's process, as it is sent to the web console.
 #[derive(Serialize)]
@@ -37,22 +35,15 @@ struct Told {
 
 /// Serves the web console until the program ends. Connections beyond [`CONNECTIONS_LEN_MAX`] wait.
 pub(crate) async fn serve(listener: TcpListener, nodes: Nodes) -> std::io::Result<()> {
-    let routes = Router::new()
-        .route("/", get(Redirect::to(PAGE)))
-        .route("/ui/", get(page))
-        .route("/ui/{file}", get(part))
-        .route("/dev/nodes", get(list))
-        .route("/dev/nodes/{id}/{order}", post(order))
-        .fallback(pass_on)
-        .layer(from_fn(check_host))
-        .with_state(nodes);
-    let mut protocol = auto::Builder::new(TokioExecutor::new());
-    protocol.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    // Browsers use HTTP/2 only with TLS, and this server has no TLS.
+    let mut protocol = hyper::server::conn::http1::Builder::new();
+    protocol.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     let places = Arc::new(Semaphore::new(CONNECTIONS_LEN_MAX));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         let (stream, _) = listener.accept().await?;
-        let (protocol, service) = (protocol.clone(), TowerToHyperService::new(routes.clone()));
+        let (protocol, nodes) = (protocol.clone(), Arc::clone(&nodes));
         tokio::spawn(async move {
+            let service = service_fn(|request| async { Ok::<_, Infallible>(answer(&nodes, request).await) });
             // A browser may close its connection at any time.
             let _ = protocol.serve_connection(TokioIo::new(stream), service).await;
             drop(place);
@@ -67,63 +58,79 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The path of the web console. The query `?dev` tells its script that this server can kill nodes.
 const PAGE: &str = "/ui/?dev";
 
-/// Serves the start page of the web console from this program, so that it opens even if no node runs.
-async fn page(RawQuery(query): RawQuery) -> Response {
-    if query.is_none() { Redirect::to(PAGE).into_response() } else { console_file("index.html") }
-}
-
-async fn part(Path(file): Path<String>) -> Response {
-    console_file(&file)
-}
-
-/// Refuses a request whose host is not `localhost` or `127.0.0.1`, to prevent DNS rebinding. The nodes check the host too: see `rules.rs`.
-async fn check_host(mut request: Request, next: Next) -> Response {
-    // HTTP/2 has the host in the address of the request, HTTP/1.1 in a header.
-    let host = match request.uri().authority() {
-        Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
-        None => request.headers().get(header::HOST).cloned(),
-    };
-    let text = host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let name = text.rsplit_once(':').map_or(text, |(name, _)| name);
-    if let (Some(host), true) = (&host, matches!(name, "127.0.0.1" | "localhost")) {
-        request.headers_mut().insert(header::HOST, host.clone());
-        return next.run(request).await;
+/// Answers one request. This program serves the files of the web console itself, so that the console opens even if no node runs.
+async fn answer(nodes: &Nodes, request: Request) -> Response {
+    if !is_for_this_machine(request.headers()) {
+        let hint = "use the address that `quorate dev` prints";
+        return problem(&Problem::new(ProblemCode::UnknownHost, "the request is for another host", hint));
     }
-    let hint = "use the address that `quorate dev` prints";
-    problem(Problem::new(ProblemCode::UnknownHost, "the request is for another host", hint))
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let path: Vec<&str> = request.uri().path().split('/').skip(1).collect();
+    match path[..] {
+        ["ui", ""] if reads && request.uri().query().is_some() => console_file("index.html"),
+        [""] | ["ui", ""] if reads => (StatusCode::SEE_OTHER, [(header::LOCATION, PAGE)]).into_response(),
+        ["ui", file] if reads => console_file(file),
+        ["dev", "nodes"] if reads => list(nodes),
+        ["dev", "nodes", id, action] if request.method() == Method::POST => {
+            order(nodes, id, action, request.headers()).await
+        }
+        ["dev", ..] => {
+            let what = format!("there is no route {} {}", request.method(), request.uri().path());
+            problem(&Problem::new(ProblemCode::UnknownRoute, what, ORDERS))
+        }
+        _ => pass_on(nodes, request).await,
+    }
 }
 
-async fn list(Shared(nodes): Shared<Nodes>) -> Response {
-    Json(
-        nodes
-            .iter()
-            .map(|node| Told { id: node.id, api: node.api.clone(), state: node.state() })
-            .collect::<Vec<_>>(),
-    )
-    .into_response()
+/// Whether the host of a request is `localhost` or `127.0.0.1`. This check prevents DNS rebinding. The nodes check the host too: see `rules.rs`.
+fn is_for_this_machine(headers: &HeaderMap) -> bool {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    matches!(host.rsplit_once(':').map_or(host, |(name, _)| name), "127.0.0.1" | "localhost")
 }
 
-async fn order(nodes: Shared<Nodes>, Path((id, order)): Path<(u64, Order)>, headers: HeaderMap) -> Response {
+/// `GET /dev/nodes`: the state of each node's process.
+fn list(nodes: &Nodes) -> Response {
+    let told: Vec<Told> =
+        nodes.iter().map(|node| Told { id: node.id, api: node.api.clone(), state: node.state() }).collect();
+    json(StatusCode::OK, "application/json", &told)
+}
+
+/// `POST /dev/nodes/{id}/{action}`: kills, pauses, resumes or starts the process of a node.
+async fn order(nodes: &Nodes, id: &str, action: &str, headers: &HeaderMap) -> Response {
     // Require JSON: without a CORS preflight, a web page of another origin can only send forms and plain text.
     if headers.get(header::CONTENT_TYPE).is_none_or(|sent| sent != "application/json") {
         let what =
             "the request has no header `Content-Type: application/json`: it may come from another page";
-        return problem(Problem::new(ProblemCode::UnsupportedMediaType, what, "add the header"));
+        return problem(&Problem::new(ProblemCode::UnsupportedMediaType, what, "add the header"));
     }
-    let Some(node) = nodes.iter().find(|node| node.id == id) else {
-        return problem(Problem::new(ProblemCode::UnknownRoute, format!("there is no node {id}"), LISTED));
+    let Some(node) = nodes.iter().find(|node| id.parse() == Ok(node.id)) else {
+        return problem(&Problem::new(ProblemCode::UnknownRoute, format!("there is no node {id}"), LISTED));
+    };
+    let order = match action {
+        "kill" => Order::Kill,
+        "pause" => Order::Pause,
+        "resume" => Order::Resume,
+        "start" => Order::Start,
+        _ => {
+            return problem(&Problem::new(
+                ProblemCode::UnknownRoute,
+                format!("there is no action {action}"),
+                ORDERS,
+            ));
+        }
     };
     match node.order(order).await {
-        Ok(()) => list(nodes).await,
-        Err(why) => problem(Problem::new(ProblemCode::Refused, why, LISTED)),
+        Ok(()) => list(nodes),
+        Err(why) => problem(&Problem::new(ProblemCode::Refused, why, LISTED)),
     }
 }
 
 const LISTED: &str = "GET /dev/nodes lists the nodes and their states";
+const ORDERS: &str = "send POST /dev/nodes/1/kill; the other actions are pause, resume and start";
 
 /// Forwards an API request of the web console to the first running node that accepts a connection.
 /// If that node is later killed or paused, the connection is closed, so that the browser can retry.
-async fn pass_on(Shared(nodes): Shared<Nodes>, mut request: Request) -> Response {
+async fn pass_on(nodes: &Nodes, mut request: Request) -> Response {
     *request.version_mut() = Version::HTTP_11;
     let path = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);
     *request.uri_mut() = path.parse().unwrap_or_default();
@@ -134,7 +141,7 @@ async fn pass_on(Shared(nodes): Shared<Nodes>, mut request: Request) -> Response
         }
         let Ok(stream) = TcpStream::connect(&node.api).await else { continue };
         let Ok((mut sender, connection)) = http1::handshake(TokioIo::new(stream)).await else { continue };
-        let nodes = Arc::clone(&nodes);
+        let nodes = Arc::clone(nodes);
         tokio::spawn(async move {
             tokio::select! {
                 _ = connection => {}
@@ -143,7 +150,7 @@ async fn pass_on(Shared(nodes): Shared<Nodes>, mut request: Request) -> Response
         });
         return match sender.send_request(request).await {
             Ok(response) => response.map(Body::new),
-            Err(_) => problem(Problem {
+            Err(_) => problem(&Problem {
                 fate: Fate::Unknown,
                 ..Problem::new(
                     ProblemCode::TimedOut,
@@ -153,10 +160,15 @@ async fn pass_on(Shared(nodes): Shared<Nodes>, mut request: Request) -> Response
             }),
         };
     }
-    problem(Problem::new(ProblemCode::NoLeader, "no node runs", "start one of them"))
+    problem(&Problem::new(ProblemCode::NoLeader, "no node runs", "start one of them"))
 }
 
-fn problem(problem: Problem) -> Response {
+fn problem(problem: &Problem) -> Response {
     let status = StatusCode::from_u16(problem.meaning().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    (status, [(header::CONTENT_TYPE, MEDIA_TYPE)], Json(problem)).into_response()
+    json(status, MEDIA_TYPE, problem)
+}
+
+fn json(status: StatusCode, media_type: &'static str, body: &impl Serialize) -> Response {
+    let text = serde_json::to_string(body).expect("node states and problems can be written as JSON");
+    (status, [(header::CONTENT_TYPE, media_type)], text).into_response()
 }

@@ -5,7 +5,7 @@ use std::process::{ExitStatus, Stdio};
 
 use quorate_api::meaning::Exit;
 use rustix::process::{Pid, Signal, kill_process};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -26,8 +26,7 @@ pub(crate) enum State {
 }
 
 /// An action on the process of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
     /// Kill the process at once, as `kill -9` does.
     Kill,
@@ -36,7 +35,6 @@ pub(crate) enum Order {
     /// Start the process again after it has exited.
     Start,
     /// Shut the process down gracefully, because the whole cluster stops.
-    #[serde(skip)]
     Stop,
 }
 

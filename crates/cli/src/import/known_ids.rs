@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use sha2::{Digest, Sha256};
+use quorate_machine::Hash;
 
 /// The maximum number of instance ids that an import remembers to avoid duplicate creation requests. This many ids take about 64 MiB of memory.
 const IDS_LEN_MAX: usize = 2_000_000;
@@ -29,9 +29,7 @@ impl KnownIds {
 
     /// Adds an id. True if it is new.
     pub(crate) fn insert(&mut self, id: &str) -> bool {
-        let digest = Sha256::digest(id.as_bytes());
-        let mut short = [0; 16];
-        short.copy_from_slice(&digest[..16]);
+        let short = Hash::of(&[id.as_bytes()]).first();
         if self.ids.contains(&short) {
             return false;
         }

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use sha2::Digest;
-
 use crate::failure::Failure;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
@@ -54,11 +52,10 @@ pub(crate) fn scan(source: &Source, machine: &str, progress: &mut Progress) -> R
     }
     let mut hash = rows.into_hash();
     // The zero byte separates the file from the machine name in the hash. This is unambiguous, because a name has no zero byte.
-    hash.update([0]);
+    hash.update(&[0]);
     hash.update(machine.as_bytes());
-    let digest = hash.finalize();
-    let first = digest.iter().take(16).fold(0u128, |session, byte| (session << 8) | u128::from(*byte));
-    found.session = first;
+    found.session =
+        u128::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("a SHA-256 has 32 bytes"));
     Ok(found)
 }
 

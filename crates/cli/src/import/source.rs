@@ -8,9 +8,9 @@ use std::time::SystemTime;
 
 use quorate_api::meaning::Exit;
 use quorate_api::strict::check_json;
+use ring::digest::{Context, SHA256};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use sha2::{Digest, Sha256};
 
 use crate::failure::Failure;
 use crate::import::row::{Parts, Row};
@@ -32,7 +32,6 @@ pub(crate) struct Source {
 }
 
 /// Reads the rows of an imported file one at a time, from first to last.
-#[derive(Debug)]
 pub(crate) struct Rows {
     path: PathBuf,
     reader: Reader,
@@ -41,17 +40,15 @@ pub(crate) struct Rows {
     next_number: u64,
 }
 
-#[derive(Debug)]
 enum Reader {
     Csv(csv::Reader<Metered>),
     Jsonl { reader: BufReader<Metered>, line: u64 },
 }
 
 /// A file reader that counts and hashes the bytes and limits the size of a row.
-#[derive(Debug)]
 struct Metered {
     file: File,
-    hash: Sha256,
+    hash: Context,
     bytes: u64,
     last_byte: u8,
     /// The number of bytes read since the end of the last row, to enforce the size limit of a row.
@@ -95,7 +92,8 @@ impl Source {
     /// Opens the file to import, and returns a reader that starts at the first row.
     pub(crate) fn rows(&self) -> Result<Rows, Failure> {
         let file = File::open(&self.path).map_err(|error| Failure::file(&self.path, "read", &error))?;
-        let metered = Metered { file, hash: Sha256::new(), bytes: 0, last_byte: 0, since_row: Cell::new(0) };
+        let metered =
+            Metered { file, hash: Context::new(&SHA256), bytes: 0, last_byte: 0, since_row: Cell::new(0) };
         let path = self.path.clone();
         if self.is_jsonl {
             let reader = Reader::Jsonl { reader: BufReader::with_capacity(BUFFER_BYTES, metered), line: 0 };
@@ -143,7 +141,7 @@ impl Rows {
     }
 
     /// The hash of the bytes read so far. After `next_row` has returned `None`, it is the hash of the whole file.
-    pub(crate) fn into_hash(self) -> Sha256 {
+    pub(crate) fn into_hash(self) -> Context {
         match self.reader {
             Reader::Csv(csv) => csv.into_inner().hash,
             Reader::Jsonl { reader, .. } => reader.into_inner().hash,

@@ -78,6 +78,12 @@ fn other_pages_cannot_kill_nodes() {
     ] {
         assert_eq!(ask(&page, "POST", "/dev/nodes/1/kill", &headers).0, status, "{headers}");
     }
+    // Any page can send a GET, for example as the address of an image.
+    for (method, path) in [("GET", "1/kill"), ("POST", "1/stop"), ("POST", "9/kill"), ("POST", "1/kill/now")]
+    {
+        let (status, body) = ask(&page, method, &format!("/dev/nodes/{path}"), &format!("{host}{JSON}"));
+        assert!(status == 404 && body.contains("/dev/nodes"), "{method} {path}: {status} {body}");
+    }
     assert_eq!(states(&page, &host), ["running"; 3]);
 }
 

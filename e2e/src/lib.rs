@@ -46,9 +46,7 @@ fn build() -> Result<PathBuf> {
     let mut command = Command::new(env!("CARGO"));
     command.args(["build", "--quiet", "--package", "quorate-cli", "--target-dir"]);
     command.arg(profile.parent().context("a target folder")?);
-    if profile.ends_with("release") {
-        command.arg("--release");
-    }
+    command.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
     let status = command.current_dir(env!("CARGO_MANIFEST_DIR")).status().context("running cargo")?;
     ensure!(status.success(), "the binary quorate does not build");
     Ok(profile.join("quorate"))

@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::app::App;
 use crate::connection::{Access, Condition, Connection};
+use crate::task::boxed;
 use crate::{admission, grpc};
 
 /// Accepts connections until `stopping` is cancelled. `connections` tracks the task of each connection.
@@ -51,7 +52,7 @@ pub(crate) async fn accept(
             Ok(place) => {
                 let (tls, app) = (tls.clone(), app.clone());
                 let (settings, stopping) = (Arc::clone(&settings), stopping.clone());
-                connections.spawn(async move {
+                connections.spawn(boxed(async move {
                     let _place = place;
                     if let Some((stream, certificate)) = encrypt(stream, tls.as_ref(), &app, &stopping).await
                     {
@@ -61,7 +62,7 @@ pub(crate) async fn accept(
                             () = refused => {}
                         }
                     }
-                });
+                }));
             }
             Err(_) => {
                 app.telemetry.connections_refused.inc();
@@ -69,10 +70,10 @@ pub(crate) async fn accept(
                 if tls.is_none()
                     && let Ok(place) = Arc::clone(&refusals).try_acquire_owned()
                 {
-                    connections.spawn(async move {
+                    connections.spawn(boxed(async move {
                         let _ = tokio::time::timeout(REFUSAL_TIMEOUT, refuse(stream, TOO_MANY)).await;
                         drop(place);
-                    });
+                    }));
                 }
             }
         }

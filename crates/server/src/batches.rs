@@ -18,6 +18,7 @@ use crate::connection::{Connection, Held};
 use crate::lines::{Answers, Intake, lines};
 use crate::problem::Failure;
 use crate::stream::Parts;
+use crate::task::boxed;
 
 /// Handles `POST /v1/proposals`: a stream of proposals and creations.
 pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response, Failure> {
@@ -34,8 +35,8 @@ pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response,
     let exchange = Some(call.connection.begin());
     let patience = app.timeouts.answer;
     // The reader task and the writer task cannot leak: both end when the client's connection closes.
-    tokio::spawn(read(app, body, call.connection, intake));
-    tokio::spawn(write(answers, sender));
+    tokio::spawn(boxed(read(app, body, call.connection, intake)));
+    tokio::spawn(boxed(write(answers, sender)));
     Ok(Parts { parts, left: None, exchange, patience }.answer(MEDIA_TYPE))
 }
 

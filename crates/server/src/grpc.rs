@@ -37,6 +37,7 @@ use crate::feed::Reader;
 use crate::lines::{Answers, Intake, lines};
 use crate::messages::{Empty, Line, Outcome, Part};
 use crate::proto::{OBJECTS, Others, SERVICE, Unary, plain};
+use crate::task::boxed;
 use crate::watch::{BEAT, may_read, problem};
 use crate::{access, admission};
 
@@ -243,12 +244,12 @@ async fn propose_all(
     let (sender, received) = mpsc::channel(STREAM_LEN_MAX);
     // The two tasks spawned below cannot leak: both end when the client's connection closes.
     let (failed, failure) = oneshot::channel();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         if let Err(status) = take(caller, request.into_inner(), intake).await {
             let _ = failed.send(status);
         }
-    });
-    tokio::spawn(give(answers, sender, failure));
+    }));
+    tokio::spawn(boxed(give(answers, sender, failure)));
     Ok(tonic::Response::new(ReceiverStream::new(received)))
 }
 
@@ -298,7 +299,7 @@ async fn watch(
     let (sender, received) = mpsc::channel(STREAM_LEN_MAX);
     let mut beat = tokio::time::interval(BEAT);
     beat.reset();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         loop {
             let message = tokio::select! {
                 event = reader.next() => match event {
@@ -321,7 +322,7 @@ async fn watch(
                 return;
             }
         }
-    });
+    }));
     Ok(tonic::Response::new(ReceiverStream::new(received)))
 }
 
@@ -335,7 +336,7 @@ async fn backup(caller: Caller) -> Result<tonic::Response<Stream<Part>>, Status>
         return Err(status(&problem));
     }
     let (sender, received) = mpsc::channel(1);
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         while let Some(part) = body.frame().await {
             let part = part.map(|part| Part { data: part.into_data().unwrap_or_default() });
             let part = part.map_err(|error| Status::data_loss(error.to_string()));
@@ -343,7 +344,7 @@ async fn backup(caller: Caller) -> Result<tonic::Response<Stream<Part>>, Status>
                 return;
             }
         }
-    });
+    }));
     Ok(tonic::Response::new(ReceiverStream::new(received)))
 }
 

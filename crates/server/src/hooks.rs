@@ -31,6 +31,7 @@ use crate::app::App;
 use crate::call::{Call, WriteHeaders};
 use crate::feed::{End, Reader};
 use crate::problem::{Failure, json};
+use crate::task::boxed;
 use crate::translate;
 
 /// `GET /v1/hooks`: lists all hooks with their delivery progress.
@@ -155,7 +156,7 @@ pub(crate) async fn run(app: App) {
         for (name, hook) in hooks.iter().filter(|(_, hook)| is_active(hook)) {
             if !running.contains_key(name) {
                 let ends = CancellationToken::new();
-                tasks.spawn(courier.clone().deliver(name.to_owned(), hook.clone(), ends.clone()));
+                tasks.spawn(boxed(courier.clone().deliver(name.to_owned(), hook.clone(), ends.clone())));
                 running.insert(name.to_owned(), (hook.generation, ends));
             }
         }

@@ -71,7 +71,7 @@ impl Hub {
             _ => readers.others.push(subscription),
         }
         if !std::mem::replace(&mut readers.is_running, true) {
-            tokio::spawn(run(Arc::clone(self), node.clone()));
+            tokio::spawn(crate::task::boxed(run(Arc::clone(self), node.clone())));
         }
         self.joined.notify_one();
         received

@@ -62,6 +62,7 @@ mod signed;
 mod steering;
 mod stream;
 mod take;
+mod task;
 mod telemetry;
 mod traces;
 mod transactions;

@@ -13,6 +13,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::pin::Pin;
 
 use quorate::{Node, NodeError};
 use quorate_machine::Registry;
@@ -26,6 +27,7 @@ use crate::access::tell_if_open;
 use crate::app::App;
 use crate::config::{ConfigError, ServerConfig};
 use crate::hooks;
+use crate::task::boxed;
 
 /// The entry point of this crate: call `Server::start` to run a Quorate node with its HTTP API.
 pub struct Server;
@@ -88,7 +90,21 @@ impl Server {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start_on(
+    pub async fn start_on(config: ServerConfig, listeners: Listeners) -> Result<RunningServer, StartError> {
+        Server::start_boxed(config, listeners).await
+    }
+
+    /// Boxes the future that starts a server. Rust compiles an unboxed future in the crate that awaits it. With the box, the server is compiled once
+    /// in this crate, and not again in each program and test that starts a server.
+    fn start_boxed(
+        config: ServerConfig,
+        listeners: Listeners,
+    ) -> Pin<Box<dyn Future<Output = Result<RunningServer, StartError>> + Send>> {
+        Box::pin(Server::start_tasks(config, listeners))
+    }
+
+    /// Checks the settings, starts the node, and starts the tasks that serve clients.
+    async fn start_tasks(
         mut config: ServerConfig,
         listeners: Listeners,
     ) -> Result<RunningServer, StartError> {
@@ -125,12 +141,16 @@ impl Server {
         let export = None;
         let (stopping, connections) = (app.stopping.clone(), TaskTracker::new());
         let deliveries = (hooks::run(app.clone()), stopping.clone());
-        tokio::spawn(async move { deliveries.1.run_until_cancelled(deliveries.0).await });
+        tokio::spawn(boxed(async move {
+            deliveries.1.run_until_cancelled(deliveries.0).await;
+        }));
         if tls.is_some() {
             let (app, stopping) = (app.clone(), stopping.clone());
-            connections.spawn(async move { stopping.run_until_cancelled(tell_if_open(app)).await });
+            connections.spawn(boxed(async move {
+                stopping.run_until_cancelled(tell_if_open(app)).await;
+            }));
         }
-        let acceptor = tokio::spawn(accept(listener, tls, app, stopping.clone(), connections.clone()));
+        let acceptor = tokio::spawn(boxed(accept(listener, tls, app, stopping.clone(), connections.clone())));
         stop_with_the_node(&node, &stopping);
         tracing::info!(node = config.node.id, api = %api_address, peer = %peer_address, "server started");
         let patience = config.timeouts.shutdown;
@@ -249,7 +269,7 @@ async fn start_node(
 /// Stops the server if the node fails.
 fn stop_with_the_node(node: &Node<Registry>, stopping: &CancellationToken) {
     let (node, stopping) = (node.clone(), stopping.clone());
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         tokio::select! {
             () = stopping.cancelled() => {}
             cause = node.stopped() => {
@@ -257,7 +277,7 @@ fn stop_with_the_node(node: &Node<Registry>, stopping: &CancellationToken) {
                 stopping.cancel();
             }
         }
-    });
+    }));
 }
 
 fn bound(

@@ -21,6 +21,7 @@ use crate::connection::Held;
 use crate::feed::{End, Reader};
 use crate::problem::Failure;
 use crate::stream::Parts;
+use crate::task::boxed;
 
 /// Handles `GET /v1/watch`: streams the events of the feed to a client.
 pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
@@ -36,7 +37,7 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
     let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
     // The spawned task cannot leak: when the connection closes, the task's next send fails and it returns.
-    tokio::spawn(send(app, reader, call.caller.clone(), call.connection.hold(), sender));
+    tokio::spawn(boxed(send(app, reader, call.caller.clone(), call.connection.hold(), sender)));
     Ok(Parts { parts, left: None, exchange, patience }.answer("text/event-stream"))
 }
 

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::pin::Pin;
 
 use quorate_core::types::NodeId;
 use tokio_util::task::TaskTracker;
@@ -38,5 +39,7 @@ pub(crate) fn spawn(tasks: &TaskTracker, task: Task, future: impl Future<Output 
         // This span needs no node id: its parent, the span of the accept task, already has the id.
         Task::Inbound { address } => tracing::error_span!("inbound", %address),
     };
+    // Give all tasks the same type, so that the compiler generates the code of tokio for a task only once.
+    let future: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(future);
     tasks.spawn(future.instrument(span));
 }

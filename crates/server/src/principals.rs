@@ -113,7 +113,7 @@ async fn submit(
     }
     // Until the first operator is added, every client certificate has operator rights.
     // So the first operator must be the caller, or the caller would lose its rights.
-    let is_first = operates && app.access.operators.is_empty() && !table.has_operator("");
+    let is_first = operates && !changes_key && app.access.operators.is_empty() && !table.has_operator("");
     if is_first && call.caller.as_ref().is_some_and(|caller| !caller.is_node() && caller.name != name) {
         return Err(refused("after this change you would have no rights", first_operator(call)));
     }

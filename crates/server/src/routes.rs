@@ -545,6 +545,16 @@ pub(crate) mod tests {
         }
     }
 
+    /// Regression test. While the cluster had no operator, the answer was "after this change you would have no rights".
+    #[tokio::test]
+    async fn a_key_for_an_unknown_principal_is_refused_for_that_reason() {
+        let mut guarded = Guarded::start(&[], 2).await;
+        let grants = vec!["operator".parse().unwrap()];
+        guarded.caller = Some(Caller { name: "ann".to_owned(), grants, token: None });
+        let (_, body) = guarded.ask("DELETE", "/v1/principals/bob/key", &[], "").await;
+        assert!(body.contains("there is no principal bob"), "{body}");
+    }
+
     #[tokio::test]
     async fn each_route_serves_exactly_the_roles_that_it_needs() {
         let others = ["support", "reader:do", "definer:do"];

@@ -111,6 +111,11 @@ pub(crate) fn entry(term: u64, index: u64) -> String {
     format!("{term}:{index}")
 }
 
+/// A number with its noun, as in `1 row` and `1,234 rows`.
+pub(crate) fn counted(value: u64, one: &str, several: &str) -> String {
+    format!("{} {}", number(value), if value == 1 { one } else { several })
+}
+
 /// A number with separators, as in 1,234,567.
 pub(crate) fn number(value: u64) -> String {
     let digits = value.to_string();

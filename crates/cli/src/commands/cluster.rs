@@ -7,7 +7,7 @@ use quorate_api::meaning::Exit;
 use crate::args::OutputFormat;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::number;
+use crate::output::{counted, number};
 use crate::stderr::{note, warn};
 
 /// `cluster status`. If some nodes do not answer, there is a warning. The command fails only if no node answers.
@@ -142,7 +142,9 @@ pub(crate) fn role(member: &Member) -> String {
     match (member.damaged_entries, member.state_lost) {
         (0, false) => {}
         (0, true) => role.push_str(" (state lost, repairing)"),
-        (entries, _) => role.push_str(&format!(" (damaged: {} entries, repairing)", number(entries))),
+        (entries, _) => {
+            role.push_str(&format!(" (damaged: {}, repairing)", counted(entries, "entry", "entries")))
+        }
     }
     role
 }

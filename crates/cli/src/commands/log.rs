@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::args::OutputFormat;
 use crate::failure::Failure;
-use crate::output::{Output, number};
+use crate::output::{Output, counted, number};
 use crate::stderr::{note, warn};
 
 /// One item that `log inspect` found in the data folder, for the JSON output.
@@ -94,13 +94,15 @@ fn conclude(totals: &Totals, torn: u64) -> Result<Exit, Failure> {
         warn(&format!("`quorate server` of this version does not start here: {too_new}"));
     }
     if totals.damages > 0 {
-        let what = format!("{} places are damaged: the node will not start", totals.damages);
+        let what =
+            format!("{} damaged: the node will not start", counted(totals.damages, "place is", "places are"));
         return Err(Failure::new(Exit::Error, what).hint(REPLACE_HINT));
     }
     if totals.repairables > 0 {
         let what = format!(
-            "{} places are damaged, {} entries are lost on this disk: the node starts and asks its peers for them",
-            totals.repairables, totals.lost_entries
+            "{} damaged, {} lost on this disk: the node starts and asks its peers for them",
+            counted(totals.repairables, "place is", "places are"),
+            counted(totals.lost_entries, "entry is", "entries are")
         );
         return Err(Failure::new(Exit::Error, what).hint("check the disk: it may damage more files"));
     }

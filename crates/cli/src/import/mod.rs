@@ -30,7 +30,7 @@ use crate::import::report::{Counts, DryReport, Report};
 use crate::import::runner::Runner;
 use crate::import::scan::{Scan, scan};
 use crate::import::source::Source;
-use crate::output::number;
+use crate::output::{counted, number};
 use crate::stderr::{note, warn};
 
 /// An import fails after this time without any answer, unless the user chose another time.
@@ -153,7 +153,10 @@ fn warn_of_unknown_names(definition: &MachineDefinition, found: &Scan) -> u64 {
     for (kind, known, names) in named {
         for (name, rows) in names.iter().filter(|(name, _)| !known.contains(name)) {
             let machine = &definition.machine;
-            warn(&format!("{machine} has no {kind} `{name}`: {} rows will be rejected", number(*rows)));
+            warn(&format!(
+                "{machine} has no {kind} `{name}`: {} will be rejected",
+                counted(*rows, "row", "rows")
+            ));
             hopeless += rows;
         }
     }

@@ -234,7 +234,7 @@ fn a_dry_run_counts_and_proposes_nothing() {
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,start\na,stop\nb,strat\n");
     let run = dev.run(&["import", &file, "--machine", "lifecycle", "--dry-run", "-o", "json"]);
-    let report = run.check(0, &["err:lifecycle has no event `strat`: 1 rows will be rejected"]).json();
+    let report = run.check(0, &["err:lifecycle has no event `strat`: 1 row will be rejected"]).json();
     assert_eq!([&report["rows"], &report["ids"]], [&json!(3), &json!(2)], "{run:#?}");
     assert_eq!(report["events"], json!({"start": 1, "stop": 1, "strat": 1}));
     assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 0);

@@ -60,7 +60,7 @@ const PAGE: &str = "/ui/?dev";
 
 /// Answers one request. This program serves the files of the web console itself, so that the console opens even if no node runs.
 async fn answer(nodes: &Nodes, request: Request) -> Response {
-    if !is_for_this_machine(request.headers()) {
+    if !is_for_this_machine(&request) {
         let hint = "use the address that `quorate dev` prints";
         return problem(&Problem::new(ProblemCode::UnknownHost, "the request is for another host", hint));
     }
@@ -83,9 +83,12 @@ async fn answer(nodes: &Nodes, request: Request) -> Response {
 }
 
 /// Whether the host of a request is `localhost` or `127.0.0.1`. This check prevents DNS rebinding. The nodes check the host too: see `rules.rs`.
-fn is_for_this_machine(headers: &HeaderMap) -> bool {
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    matches!(host.rsplit_once(':').map_or(host, |(name, _)| name), "127.0.0.1" | "localhost")
+fn is_for_this_machine(request: &Request) -> bool {
+    let is_local = |host: &str| {
+        matches!(host.rsplit_once(':').map_or(host, |(name, _)| name), "127.0.0.1" | "localhost")
+    };
+    let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+    header.is_some_and(is_local) && request.uri().host().is_none_or(is_local)
 }
 
 /// `GET /dev/nodes`: the state of each node's process.

@@ -78,7 +78,9 @@ fn other_pages_cannot_kill_nodes() {
     ] {
         assert_eq!(ask(&page, "POST", "/dev/nodes/1/kill", &headers).0, status, "{headers}");
     }
-    // Any page can send a GET, for example as the address of an image.
+    // The request line can name a host too. Such a host is checked like the header.
+    assert_eq!(ask(&page, "POST", "http://evil.example/dev/nodes/1/kill", &format!("{host}{JSON}")).0, 421);
+    // A wrong method or path must not kill a node. Any web page can send a GET, for example as the address of an image.
     for (method, path) in [("GET", "1/kill"), ("POST", "1/stop"), ("POST", "9/kill"), ("POST", "1/kill/now")]
     {
         let (status, body) = ask(&page, method, &format!("/dev/nodes/{path}"), &format!("{host}{JSON}"));

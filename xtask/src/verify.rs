@@ -8,6 +8,9 @@ use anyhow::{Context, Result};
 
 use crate::{licences, tidy};
 
+/// Turns on incremental compilation, so that a second run of clippy is quick. The profile `dev` turns it off.
+const INCREMENTAL: &[(&str, &str)] = &[("CARGO_PROFILE_DEV_INCREMENTAL", "true")];
+
 /// Runs all quick checks and changes nothing; stops at the first failure. Returns whether all succeeded.
 ///
 /// # Errors
@@ -17,7 +20,7 @@ pub fn verify(root: &Path) -> Result<bool> {
         && stage("tidy", || tidy::report(root))?
         && stage("licences", || licences::report(root))?
         && stage("clippy", || {
-            cargo(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])
+            cargo(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], INCREMENTAL)
         })?
         && stage("docs", || {
             cargo(root, &["doc", "--no-deps", "--workspace"], &[("RUSTDOCFLAGS", "-D warnings")])
@@ -30,7 +33,7 @@ pub fn verify(root: &Path) -> Result<bool> {
 /// If a program cannot be started.
 pub fn fix(root: &Path) -> Result<bool> {
     let clippy = ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
-    Ok(stage("clippy", || cargo(root, &clippy, &[]))?
+    Ok(stage("clippy", || cargo(root, &clippy, INCREMENTAL))?
         && stage("format", || cargo(root, &["fmt", "--all"], &[]))?)
 }
 

@@ -37,7 +37,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::stderr::note;
 
-/// Runs the command that the arguments of this process name, and returns its exit code.
+/// Parses the command line, runs the command, and returns its exit code.
 pub fn run_program() -> ExitCode {
     let parsed = command_line().try_get_matches().and_then(|found| Arguments::from_arg_matches(&found));
     let Arguments { common, command } = match parsed {

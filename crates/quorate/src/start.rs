@@ -624,7 +624,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 mod tests {
     use quorate_core::types::NodeId;
 
-    /// Peers store both values. They would refuse a node whose newer program computes other values.
+    /// Peers store both values. They would refuse a node if a newer version of Quorate computed other values.
     #[test]
     fn the_cluster_id_and_the_incarnation_for_a_peer_never_change() {
         let [one, two] = [1, 2].map(|id| NodeId::checked(id).unwrap());

@@ -107,7 +107,7 @@ mod tests {
         assert!(ann.own_session(7) != bob.own_session(7) && ann.own_session(7) != ann.own_session(8));
     }
 
-    /// A client may send its retry to a node with a newer program. That node must compute the same request id.
+    /// A client may send its retry to a node with a newer version of Quorate. That node must compute the same request id.
     #[test]
     fn the_ids_of_a_caller_never_change() {
         let ann = Caller { name: "ann".to_owned(), grants: Vec::new(), token: None };

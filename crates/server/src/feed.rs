@@ -200,7 +200,7 @@ mod tests {
     use crate::config::ServerConfig;
     use crate::routes::tests::Guarded;
 
-    /// Clients store their position in the change feed. A node with a newer program must still accept it.
+    /// Clients store their position in the change feed. A node with a newer version of Quorate must still accept it.
     #[test]
     fn the_number_that_identifies_a_feed_never_changes() {
         assert_eq!(super::word_of("c1", 7), 0xd4db8580);

@@ -114,7 +114,7 @@ fn choose_id(machine: &str, request_id: Option<&RequestId>) -> Result<String, Fa
 mod tests {
     use quorate::RequestId;
 
-    /// A client may send its retry to a node with a newer program. That node must choose the same instance id.
+    /// A client may send its retry to a node with a newer version of Quorate. That node must choose the same instance id.
     #[test]
     fn the_instance_id_for_a_request_id_never_changes() {
         let chosen = |request_id| super::choose_id("door", Some(&request_id)).unwrap();

@@ -545,7 +545,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Regression test. While the cluster had no operator, the answer was "after this change you would have no rights".
+    /// Regression test. In a cluster without an operator, a request to change the key of an unknown principal got the wrong answer
+    /// "after this change you would have no rights".
     #[tokio::test]
     async fn a_key_for_an_unknown_principal_is_refused_for_that_reason() {
         let mut guarded = Guarded::start(&[], 2).await;

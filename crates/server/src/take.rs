@@ -172,7 +172,7 @@ mod tests {
     use quorate::RequestId;
     use quorate_api::signed::to_hex;
 
-    /// A client may send its retry to a node with a newer program. With other request ids, that node would take a second instance.
+    /// A client may send its retry to a node with a newer version of Quorate. With other request ids, one call of `take` could return two instances.
     #[test]
     fn the_request_id_of_an_attempt_never_changes() {
         let second = |first| match super::id_of_attempt(first, 1) {

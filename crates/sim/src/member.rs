@@ -63,7 +63,7 @@ pub struct Member {
     /// The node's highest start number that is both accepted by a peer and stored on the node's disk.
     start_shown: u64,
     /// The peers that have accepted the node's handshake since the node's disk was replaced by an older copy. `None` if the disk was never replaced,
-    /// or if the node has recovered from that.
+    /// or if the node has completed its repair since then.
     accepted_by: Option<BTreeSet<NodeId>>,
     /// An earlier copy of the node's disk, which a fault may restore later.
     copy: Option<DiskCopy>,
@@ -596,7 +596,8 @@ impl Member {
             && !scene.checks.is_damaged(self.node)
             && !scene.checks.is_older_copy(self.node)
             && self.older.is_none()
-            // Even a copy that lacks no entry has an outdated start number. A peer that sees this number makes the node stop voting.
+            // A restored copy of a disk may have an outdated start number, even if it holds all entries. A peer that sees this number
+            // makes the node stop voting. So wait until all peers have accepted the node.
             && self.is_known_to(&scene.nodes)
         {
             scene.count("damage: all that was lost is back");

@@ -72,7 +72,7 @@ fn count(names: &mut BTreeMap<String, u64>, name: Option<String>) {
 mod tests {
     use super::{Progress, Source, scan};
 
-    /// A user may continue an import with a newer program. With another session id, that program would apply the first rows again.
+    /// A user may continue an import with a newer version of Quorate. With another session id, that version would apply the first rows again.
     #[test]
     fn the_session_id_of_a_file_never_changes() {
         let folder = tempfile::tempdir().unwrap();

@@ -78,7 +78,7 @@ fn cluster() -> Driver {
     driver
 }
 
-/// A client may send its retry to a node with a newer program. That node must compute the same request id.
+/// A client may send its retry to a node with a newer version of Quorate. That node must compute the same request id.
 #[test]
 fn the_request_id_of_a_signed_proposal_never_changes() {
     let key = "252b2e6afcd6f1efcbc60774122f587b1e639c4785f15cd7c7dbbbe4c548be3e";

@@ -100,6 +100,12 @@ impl Raft {
             return Err(ClusterRefusal::UnderWay);
         }
         let Some(next) = self.membership().after(change)? else { return Ok(None) };
+        // The first membership has no addresses, so `after` cannot find the address of a founding member. The settings have it.
+        if let Change::Add { address, .. } = change
+            && let Some(by) = next.voters.iter().find(|by| self.config.addresses.get(by) == Some(address))
+        {
+            return Err(ClusterRefusal::AddressUsed { by: *by });
+        }
         if next.is_joint() {
             self.check_alive(&next)?;
         }

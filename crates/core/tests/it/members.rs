@@ -275,6 +275,21 @@ fn s4_what_cannot_be_is_refused_with_the_reason() {
     assert_eq!(change(&mut alone, 1, remove(1)), refused(ClusterRefusal::LastVoter));
 }
 
+/// The first membership of a cluster contains no addresses. The leader knows the addresses of the founding members only from its settings.
+#[test]
+fn s4_the_address_of_a_founding_member_is_refused_until_that_member_is_removed() {
+    let mut cluster = Cluster::new(3);
+    cluster.nodes.get_mut(&id(1)).expect("it is there").config.addresses.insert(id(3), "n3:1".into());
+    cluster.crash(1);
+    cluster.restart(1);
+    cluster.elect(1);
+    cluster.tick(4);
+    let add = || Change::Add { node: None, address: "n3:1".into(), voter: false, replaces: None };
+    assert_eq!(change(&mut cluster, 1, add()), refused(ClusterRefusal::AddressUsed { by: id(3) }));
+    assert_eq!(change(&mut cluster, 1, remove(3)), done(None));
+    assert_eq!(change(&mut cluster, 1, add()), done(Some(4)));
+}
+
 /// A change whose voters would have no quorum is refused, because it could be neither completed nor undone.
 #[test]
 fn s4_a_change_without_a_living_quorum_is_refused() {

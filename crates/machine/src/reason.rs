@@ -220,7 +220,7 @@ impl Reason {
             }
             Reason::Exists { id } => format!("instance {} exists already", shown(id)),
             Reason::Full { instances, instances_max } => {
-                format!("there are {instances} instances, the limit is {instances_max}")
+                format!("the cluster has {}, the limit is {instances_max}", counted(*instances))
             }
             Reason::UnknownEvent { event, close } => {
                 format!("no state handles event {}{}", shown(event), hint(close.as_deref()))
@@ -250,11 +250,11 @@ impl Reason {
             Reason::Heavy { bytes, bytes_max } => {
                 format!("instances and definitions take {bytes} bytes, the limit is {bytes_max}")
             }
-            Reason::InUse { instances } => format!("the machine has {instances} instances"),
+            Reason::InUse { instances } => format!("the machine has {}", counted(*instances)),
             Reason::Condition { what } => format!("where: {what}"),
             Reason::Crowded { state, max, group } => {
                 let group = if group == "null" { String::new() } else { format!(" for {group}") };
-                format!("state {state:?} has its limit of {max} instances{group}")
+                format!("state {state:?} has its limit of {}{group}", counted(*max))
             }
             Reason::NotFinal { state } => {
                 format!("state {state:?} is not final, so the instance is still in use")
@@ -392,6 +392,10 @@ fn put<'a, 'b>(writer: &'a mut Writer<'b>, kind: u64, names: [Option<&String>; 2
         }
     }
     writer
+}
+
+fn counted(instances: u64) -> String {
+    format!("{instances} instance{}", if instances == 1 { "" } else { "s" })
 }
 
 fn hint(close: Option<&str>) -> String {

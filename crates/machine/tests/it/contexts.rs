@@ -282,7 +282,7 @@ fn enter(driver: &mut Driver, id: &str, customer: &str) -> String {
 #[test]
 fn a_state_takes_no_more_instances_than_its_limit() {
     let mut driver = shop();
-    let full = "limit_reached: state \"Packing\" has its limit of 1 instances for \"c1\" [Waiting r1]";
+    let full = "limit_reached: state \"Packing\" has its limit of 1 instance for \"c1\" [Waiting r1]";
     enter(&mut driver, "1", "c1");
     enter(&mut driver, "2", "c1");
     assert_eq!(
@@ -324,7 +324,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     let before = bytes_of(&driver.registry);
     assert_eq!(
         transact(&mut driver, vec![create("1"), go("1 pack"), create("2"), go("2 pack")]),
-        "step 3: limit_reached: state \"Packing\" has its limit of 1 instances for \"c1\" [Waiting r1]"
+        "step 3: limit_reached: state \"Packing\" has its limit of 1 instance for \"c1\" [Waiting r1]"
     );
     assert!(transact(&mut driver, vec![]).starts_with("payload_invalid"));
     assert!(bytes_of(&driver.registry) == before && driver.registry.wake_at_ms().is_none());

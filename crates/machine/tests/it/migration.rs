@@ -103,7 +103,7 @@ fn a_machine_is_deleted_when_its_last_instance_is_gone() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     let mut drop = |machine: &str| told(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
-    assert_eq!(drop("order"), "conflict: the machine has 1 instances");
+    assert_eq!(drop("order"), "conflict: the machine has 1 instance");
     assert!(drop("lifecycle").starts_with("payload_invalid"));
     delete(&mut driver, "1", true);
     let mut drop = |machine: &str| told(&driver.apply(&Command::Drop { machine: machine.to_owned() }));

@@ -113,7 +113,7 @@ fn an_instance_stays_with_its_version_and_counts_show_every_state() {
            propose job/a stop => unknown_event: no state handles event "stop" [Old r2]
            create job/c => created job/c Init r1
            create job/d => created job/d Init r1
-           create job/e => limit_reached: there are 4 instances, the limit is 4"#,
+           create job/e => limit_reached: the cluster has 4 instances, the limit is 4"#,
     );
     let told = |registry: &Registry| {
         let counts = registry.count("job").unwrap();

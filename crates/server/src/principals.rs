@@ -49,15 +49,14 @@ pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
     let grants =
         grants.map_err(|what| Failure::malformed(what, "write ROLE or ROLE:PREFIX, as in reader:order"))?;
     let token = token_sha256.as_deref().map(read_hash).transpose()?;
-    let operates = grants.iter().any(|grant| grant.allows(Role::Operator, None));
     let change = AccessChange::Add { name: name.clone(), principal: Principal { token, grants, key: None } };
-    submit(&app, &call, name, change, operates).await
+    submit(&app, &call, name, change).await
 }
 
 /// `DELETE /v1/principals/{name}`: removes a principal.
 pub(crate) async fn revoke(app: App, call: Call) -> Result<Response, Failure> {
     let name = call.path("name");
-    submit(&app, &call, name.clone(), AccessChange::Revoke { name }, false).await
+    submit(&app, &call, name.clone(), AccessChange::Revoke { name }).await
 }
 
 /// `PUT /v1/principals/{name}/key`: sets the principal's public key for signed proposals.
@@ -75,10 +74,10 @@ pub(crate) async fn revoke_key(app: App, call: Call) -> Result<Response, Failure
     change_key(&app, &call, None).await
 }
 
-/// Sets or removes the public key of a principal. The principal keeps its roles, so there is no need to check that the cluster still has an operator.
+/// Sets or removes the public key of a principal.
 async fn change_key(app: &App, call: &Call, key: Option<PublicKey>) -> Result<Response, Failure> {
     let name = call.path("name");
-    submit(app, call, name.clone(), AccessChange::Key { name, key }, true).await
+    submit(app, call, name.clone(), AccessChange::Key { name, key }).await
 }
 
 /// The hint for a cluster in which no user has the role `operator` yet. It tells the caller how to get that role.
@@ -90,30 +89,46 @@ fn first_operator(call: &Call) -> String {
     )
 }
 
+/// The effect of a change on the principal that it names.
+#[derive(Copy, Clone, PartialEq, Eq)]
+enum AccessEffect {
+    /// After the change, the principal has the role `operator`.
+    Operator,
+    /// After the change, the principal does not have the role `operator`, or no longer exists.
+    NoOperator,
+    /// Only the public key of the principal changes. The principal keeps its roles.
+    KeyOnly,
+}
+
+impl AccessEffect {
+    fn of(change: &AccessChange) -> AccessEffect {
+        let operates = |grant: &Grant| grant.allows(Role::Operator, None);
+        match change {
+            AccessChange::Add { principal, .. } if principal.grants.iter().any(operates) => {
+                AccessEffect::Operator
+            }
+            AccessChange::Add { .. } | AccessChange::Revoke { .. } => AccessEffect::NoOperator,
+            AccessChange::Key { .. } => AccessEffect::KeyOnly,
+        }
+    }
+}
+
 /// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes.
-///
-/// `operates` tells whether the principal has the `operator` role after the change. Exception: if only the principal's public key changes, always
-/// pass true. That skips the check that the cluster still has an operator.
-async fn submit(
-    app: &App,
-    call: &Call,
-    name: String,
-    change: AccessChange,
-    operates: bool,
-) -> Result<Response, Failure> {
+async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
-    let changes_key = matches!(change, AccessChange::Key { .. });
+    let effect = AccessEffect::of(&change);
     let command = Command::Access(change);
     translate::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
     let table = app.node.read(Registry::principals).await.map_err(|error| Failure::read(&error))?;
     app.needs_level("principals need", PRINCIPALS_LEVEL).await?;
     // Refuse to remove the last operator. Two concurrent changes can both pass this check; the setting `access.operators` then restores access.
-    if app.access.operators.is_empty() && !operates && !table.has_operator(&name) {
+    if app.access.operators.is_empty() && effect == AccessEffect::NoOperator && !table.has_operator(&name) {
         return Err(refused("after this change the cluster would have no operator", first_operator(call)));
     }
     // Until the first operator is added, every client certificate has operator rights.
     // So the first operator must be the caller, or the caller would lose its rights.
-    let is_first = operates && !changes_key && app.access.operators.is_empty() && !table.has_operator("");
+    let is_first =
+        effect == AccessEffect::Operator && app.access.operators.is_empty() && !table.has_operator("");
     if is_first && call.caller.as_ref().is_some_and(|caller| !caller.is_node() && caller.name != name) {
         return Err(refused("after this change you would have no rights", first_operator(call)));
     }
@@ -123,7 +138,7 @@ async fn submit(
     };
     match changed.outcome {
         TableOutcome::Done => {}
-        TableOutcome::Exists if changes_key => {
+        TableOutcome::Exists if effect == AccessEffect::KeyOnly => {
             return Err(refused(
                 format!("{name} has another key"),
                 format!("run `quorate key revoke {name}` first"),

@@ -90,16 +90,12 @@ impl Server {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start_on(config: ServerConfig, listeners: Listeners) -> Result<RunningServer, StartError> {
-        Server::start_boxed(config, listeners).await
-    }
-
-    /// Boxes the future that starts a server. Rust compiles an unboxed future in the crate that awaits it. With the box, the server is compiled once
-    /// in this crate, and not again in each program and test that starts a server.
-    fn start_boxed(
+    pub fn start_on(
         config: ServerConfig,
         listeners: Listeners,
     ) -> Pin<Box<dyn Future<Output = Result<RunningServer, StartError>> + Send>> {
+        // Rust compiles an unboxed future in the crate that awaits it. With the box, the server is compiled once in this crate, and not again in
+        // each program and test that starts a server.
         Box::pin(Server::start_tasks(config, listeners))
     }
 

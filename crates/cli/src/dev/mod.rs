@@ -27,7 +27,7 @@ use crate::commands::cert::issue;
 use crate::commands::server::{Signals, environment, invalid, stop_at_once, warn_of_open_folder};
 use crate::dev::process::{DevNode, Order, State};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, counted};
 use crate::stderr::note;
 use crate::waiting::client_of;
 
@@ -338,7 +338,7 @@ fn tell(
         return output.line(&format!("QUORATE_ENDPOINTS={endpoints}"));
     }
     let (count, ms) = (nodes.len(), took.as_millis());
-    let nodes_word = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
+    let nodes_word = counted(count as u64, "node", "nodes");
     output.line(&format!("quorate dev: {nodes_word}, a leader after {ms} ms\n"))?;
     let rows = nodes.iter().map(|node| {
         let role = if node.leader { "leader" } else { "follower" };

@@ -398,7 +398,7 @@ impl Client {
     }
 
     /// `POST /v1/cluster/members`: adds a node. If `add.id` is set, the call is idempotent and the client retries it after a failure.
-    /// Adding an existing member with the same id and address succeeds.
+    /// Adding a learner again with the same id and address succeeds. Adding a voter again is refused.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -99,13 +99,9 @@ impl Raft {
         if !self.is_membership_committed() || leader.asker.is_some() {
             return Err(ClusterRefusal::UnderWay);
         }
-        let Some(next) = self.membership().after(change)? else { return Ok(None) };
-        // The first membership has no addresses, so `after` cannot find the address of a founding member. The settings have it.
-        if let Change::Add { address, .. } = change
-            && let Some(by) = next.voters.iter().find(|by| self.config.addresses.get(by) == Some(address))
-        {
-            return Err(ClusterRefusal::AddressUsed { by: *by });
-        }
+        // The first membership has no addresses. Add them from the settings, so that a new node cannot take the address of a founding member.
+        let members = Membership::clone(&self.membership()).with_addresses(&self.config.addresses);
+        let Some(next) = members.after(change)? else { return Ok(None) };
         if next.is_joint() {
             self.check_alive(&next)?;
         }

@@ -58,7 +58,7 @@ pub enum ClusterRefusal {
         /// The lowest node id that a new node can get.
         next: NodeId,
     },
-    /// The node is already a member, with another address.
+    /// The node is already a voter, or it is a learner with another address.
     AlreadyMember(NodeId),
     /// Another member has this address.
     AddressUsed {
@@ -126,11 +126,8 @@ impl std::fmt::Display for ClusterRefusal {
                 next.get()
             ),
             ClusterRefusal::AlreadyMember(node) => {
-                write!(
-                    f,
-                    "node {} is a member already, at another address: leave the id out to add a new node",
-                    node.get()
-                )
+                let advice = "a new node needs a new id, also if it replaces a node that has lost its disk";
+                write!(f, "node {} is a member already: {advice}", node.get())
             }
             ClusterRefusal::AddressUsed { by } => {
                 write!(f, "node {} has this address: use another address", by.get())
@@ -226,8 +223,10 @@ impl Membership {
             return Err(ClusterRefusal::AddressInvalid);
         }
         if self.members().contains(&node) {
+            // A repeated request succeeds only for a learner. A voter has run before, so a node that joins under its id has lost its votes and entries.
             let same = self.addresses.get(&node).is_some_and(|known| known == address);
-            return if same { Ok(None) } else { Err(ClusterRefusal::AlreadyMember(node)) };
+            let is_repeated = same && self.learners.contains(&node);
+            return if is_repeated { Ok(None) } else { Err(ClusterRefusal::AlreadyMember(node)) };
         }
         if node < lowest {
             return Err(ClusterRefusal::IdUsed { node, next: lowest });

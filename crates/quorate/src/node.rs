@@ -103,6 +103,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// The node must already have been added with [`Node::add_member`]. The other members connect to the address that was passed to `add_member`. The
     /// node needs no list of members, because the first member that connects sends all addresses.
+    ///
+    /// Never start a node with an empty folder under an id that has run before. Remove that member, and add the node under a new id.
     #[must_use]
     pub fn joins(mut self, cluster: ClusterId) -> Self {
         self.joins = Some(cluster);

@@ -153,7 +153,7 @@ async fn refusal(client: &Client, peer: &str, error: ClientError) -> Failure {
     let failure = Failure::from(error);
     match member_at(client, peer).await {
         Ok(Some(id)) => failure.hint(format!(
-            "if `quorate cluster add` has added this node, start it with --id {id}; otherwise run `quorate cluster remove {id}` first"
+            "if `quorate cluster add` has added this node and it has never run, start it with --id {id}; otherwise run `quorate cluster remove {id}` first"
         )),
         Ok(None) | Err(_) => failure,
     }

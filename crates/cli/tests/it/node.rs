@@ -259,6 +259,15 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     }
     let words = ["out:n5", "err:must understand feature level 4", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
+    // A voter that has lost its disk cannot join again under its old id, even at its old address. Known bug Q31.
+    let status = dev.run(&["cluster", "status", "--output", "json"]);
+    let status: serde_json::Value = serde_json::from_str(&status.stdout).expect("JSON");
+    let voter = status["members"][0]["peer"].as_str().expect("node 1 has an address");
+    let data = dir.path().join("emptied").to_string_lossy().into_owned();
+    let again = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", voter];
+    let again = [&again[..], &everywhere[..]].concat();
+    quorate(&again).check(3, &["err:node 1 has this address", "err:cluster remove 1"]);
+    quorate(&[&again[..], &["--id", "1"]].concat()).check(3, &["err:node 1 is a member already"]);
     // Regression test: if a node from `cluster add` is started without `--id`, the hint must suggest `--id`. It used to suggest only a removal.
     let data = dir.path().join("added").to_string_lossy().into_owned();
     let added = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];

@@ -114,7 +114,7 @@ fn s6_2_where_all_disks_are_slow_nobody_moves() {
     assert!(gave_way(&cluster, 1).is_empty());
 }
 
-/// A leader does not give up the leadership when its disk is slow only for a short time. Known bug T93.
+/// A leader must keep the leadership if its disk is slow only for a short time. Known bug T93.
 #[test]
 fn s6_2_a_disk_that_is_slow_now_and_then_is_no_reason() {
     let mut cluster = led_by_one();

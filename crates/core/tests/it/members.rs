@@ -290,6 +290,17 @@ fn s4_the_address_of_a_founding_member_is_refused_until_that_member_is_removed()
     assert_eq!(change(&mut cluster, 1, add()), done(Some(4)));
 }
 
+/// A voter that has lost its disk must not join again under its old id. It would vote without the entries that it had acknowledged. Known bug Q31.
+#[test]
+fn s4_a_voter_cannot_be_added_again() {
+    let mut cluster = led_by_one(3);
+    cluster.join(4);
+    assert_eq!(change(&mut cluster, 1, add(4)), done(Some(4)));
+    cluster.tick(12);
+    assert_eq!(voters(&cluster, 1), [1, 2, 3, 4]);
+    assert_eq!(change(&mut cluster, 1, add(4)), refused(ClusterRefusal::AlreadyMember(id(4))));
+}
+
 /// A change whose voters would have no quorum is refused, because it could be neither completed nor undone.
 #[test]
 fn s4_a_change_without_a_living_quorum_is_refused() {
@@ -313,6 +324,20 @@ fn s4_1_one_change_at_a_time() {
     cluster.heal();
     cluster.tick(4);
     assert_eq!(cluster.node(1).ended.last(), Some(&(1, ClusterEnd::Done { node: Some(id(4)) })));
+}
+
+/// The leader answers a change at the end of the turn that commits it. A second change in that turn must be refused too.
+#[test]
+fn s4_1_a_change_is_refused_in_the_turn_that_commits_the_previous_change() {
+    let mut cluster = led_by_one(3);
+    cluster.step(1, Input::Change { ticket: 1, change: learner(4) });
+    cluster.sent().into_iter().for_each(|append| cluster.deliver(append));
+    let mut inputs: Vec<Input> = cluster.sent().into_iter().map(Input::Received).collect();
+    inputs.push(Input::Change { ticket: 2, change: learner(5) });
+    cluster.turn(1, inputs);
+    let (first, second) =
+        (ClusterEnd::Done { node: Some(id(4)) }, ClusterEnd::Refused(ClusterRefusal::UnderWay));
+    assert_eq!(cluster.node(1).ended, [(2, second), (1, first)]);
 }
 
 /// A leader refuses membership changes until it has committed an entry of its own term. Before that, it does not know which membership is committed

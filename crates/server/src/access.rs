@@ -109,7 +109,7 @@ fn bearer_token(headers: &HeaderMap) -> Result<Option<&[u8]>, Failure> {
     let token = value.as_bytes().split_at_checked(SCHEME.len());
     let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME.as_bytes()));
     match (token, values.next()) {
-        (Some((_, token)), None) => Ok(Some(token.trim_ascii())),
+        (Some((_, token)), None) if !token.trim_ascii().is_empty() => Ok(Some(token.trim_ascii())),
         _ => Err(unauthenticated("the header Authorization is not of the form `Bearer TOKEN`")),
     }
 }
@@ -234,7 +234,7 @@ mod tests {
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::ReceiverStream;
 
-    use super::{TABLE_AGE_MAX, recheck};
+    use super::{TABLE_AGE_MAX, bearer_token, recheck};
     use crate::admission::answer;
     use crate::caller::Caller;
     use crate::connection::{Access, Connection};
@@ -315,5 +315,14 @@ mod tests {
         );
         let node = Caller { name: "node 2".to_owned(), grants: vec![Grant::operator()], token: None };
         assert!(recheck(app, Some(&node)).await.is_ok(), "a node needs no entry in the table");
+    }
+
+    /// A script with an unset variable can register the hash of the empty token. That mistake must not open the cluster to every client.
+    #[test]
+    fn an_empty_token_is_refused() {
+        for (header, is_accepted) in [("Bearer x", true), ("Bearer ", false), ("Bearer   ", false)] {
+            let request = Request::builder().header("authorization", header).body(()).expect("a request");
+            assert_eq!(bearer_token(request.headers()).is_ok(), is_accepted, "`{header}`");
+        }
     }
 }

@@ -117,6 +117,7 @@ impl AccessEffect {
 async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let effect = AccessEffect::of(&change);
+    let has_token = matches!(&change, AccessChange::Add { principal, .. } if principal.token.is_some());
     let command = Command::Access(change);
     translate::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
     let table = app.node.read(Registry::principals).await.map_err(|error| Failure::read(&error))?;
@@ -126,10 +127,12 @@ async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> R
         return Err(refused("after this change the cluster would have no operator", first_operator(call)));
     }
     // Until the first operator is added, every client certificate has operator rights.
-    // So the first operator must be the caller, or the caller would lose its rights.
+    // So the first operator must be the caller's certificate, or the caller would lose its rights.
     let is_first =
         effect == AccessEffect::Operator && app.access.operators.is_empty() && !table.has_operator("");
-    if is_first && call.caller.as_ref().is_some_and(|caller| !caller.is_node() && caller.name != name) {
+    if is_first
+        && call.caller.as_ref().is_some_and(|caller| !caller.is_node() && (caller.name != name || has_token))
+    {
         return Err(refused("after this change you would have no rights", first_operator(call)));
     }
     let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;

@@ -41,7 +41,11 @@ fn a_revoked_token_is_refused_by_the_other_nodes_at_once() {
     // operator lost these rights and was locked out.
     token(&["create", "ann", "--role", "operator", "--certificate"])
         .check(3, &["err:you would have no rights", "err:token create dev --role operator --certificate"]);
-    token(&["create", "dev", "--role", "operator", "--certificate"]).check(0, &["out:operator"]);
+    // A token with the caller's name gives no rights to the caller's certificate.
+    token(&["create", "dev", "--role", "operator"]).check(3, &["err:you would have no rights"]);
+    // An operator may have other roles too.
+    token(&["create", "dev", "--role", "operator", "--role", "support", "--certificate"])
+        .check(0, &["out:operator"]);
     let made = token(&["create", "ci", "--role", "proposer:life"]);
     let secret = made.check(0, &["err:only now"]).stdout.trim().to_owned();
     token(&["create", "ci", "--role", "proposer"])

@@ -328,7 +328,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 ApplierJob::Restore { last } => self.restore(last)?,
                 ApplierJob::Read { read, time_ms } => {
                     let applied = self.applier.applied();
-                    let timestamp_ms = self.applier.timestamp_ms().max(time_ms);
+                    let timestamp_ms = self.applier.read_time_ms(time_ms);
                     read.run(self.applier.state() as &dyn Any, AppliedPosition { applied, timestamp_ms });
                 }
             }

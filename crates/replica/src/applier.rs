@@ -167,9 +167,10 @@ impl<S: StateMachine> Applier<S> {
         self.applied
     }
 
-    /// The timestamp of the last entry: the leader's wall clock in milliseconds since 1970. 0 before the first entry.
-    pub fn timestamp_ms(&self) -> u64 {
-        self.timestamp_ms
+    /// The time for a read of the current state, in milliseconds since 1970. It is `leader_ms`, the time at which the leader confirmed the read,
+    /// unless an entry with a later timestamp was applied since then.
+    pub fn read_time_ms(&self, leader_ms: u64) -> u64 {
+        self.timestamp_ms.max(leader_ms)
     }
 
     /// A running hash over the index and the outcome of each command. If it differs between two nodes that have applied the same entries, their

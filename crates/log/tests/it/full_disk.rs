@@ -65,6 +65,21 @@ fn fill_half(log: &mut Log<SimDisk>, last: &mut u64) -> u64 {
     }
 }
 
+/// The prepared file can arrive after the log has started the next segment. The log must not ask for a second file, and must accept the late file.
+#[test]
+fn a_prepared_segment_may_arrive_late() {
+    let disk = sim();
+    let (mut log, _) = open(&disk, 8192).unwrap();
+    let mut last = 0;
+    let len = fill_half(&mut log, &mut last);
+    while disk.names().iter().filter(|name| name.ends_with(".seg")).count() < 3 {
+        last += 1;
+        persist(&mut log, last, None, &[command(1, last + 1, 300)]).unwrap();
+        assert_eq!(log.wants_spare(), None);
+    }
+    log.take_spare(Some(Spare::prepare(&disk, len).unwrap()));
+}
+
 /// The log asks its caller to allocate the next segment file in advance. The test checks two cases:
 ///
 /// - The allocation fails because the disk is full. The log keeps working, and repeats its request in the next segment.

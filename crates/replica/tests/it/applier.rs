@@ -295,3 +295,12 @@ fn batches_of_any_size_come_to_the_same() {
     assert_eq!(whole.state(), single.state());
     assert_eq!(whole.state_hash(), single.state_hash());
 }
+
+/// The applier can apply more entries between the confirmation of a read and the read itself.
+#[test]
+fn the_time_of_a_read_is_not_earlier_than_an_entry_that_the_read_sees() {
+    let mut applier = fresh();
+    let bootstrap = entry(0, 1, 0, Payload::Membership(Membership::default().into()));
+    applier.apply(ApplyBatch { entries: vec![bootstrap, add(1, 2, 50, 5)], waiting: Vec::new() });
+    assert_eq!([0, 49, 51].map(|leader_ms| applier.read_time_ms(leader_ms)), [50, 50, 51]);
+}

@@ -120,7 +120,8 @@ fn a_binary_that_does_not_understand_the_level_applies_nothing_behind_it() {
 
 #[test]
 fn a_snapshot_carries_the_level_and_an_older_binary_refuses_it() {
-    let (applier, _) = after(level(1, 2), &[raise(1, 2), command()]);
+    // This binary understands level 3, but the cluster is at level 2. `Release::restore` checks the level of the snapshot.
+    let (applier, _) = after(level(1, 3), &[raise(1, 2), command()]);
     let (meta, write) = applier.snapshot(Term(1));
     let mut bytes = Vec::new();
     write(&mut bytes).unwrap();

@@ -122,6 +122,23 @@ fn a_proposal_that_was_sent_ends_as_unknown_when_its_time_is_over() {
     assert_eq!(solo.outcomes(), [(1, Err(ProposeError::TimedOut))], "a copy of the message may be under way");
 }
 
+/// A new leader overwrites the entry of a proposal on this node. Another node may still hold that entry, and may commit it in a later term.
+#[test]
+fn a_proposal_whose_entry_was_replaced_ends_as_unknown() {
+    let mut solo = Solo::leader_of(3, |_| {});
+    let prev = solo.replica.raft().last();
+    solo.turn(vec![propose(1, key(), 5, false)]);
+    let id = EntryId::new(2, prev.index.0 + 1);
+    let entry = Entry { id, timestamp_ms: 1_000, uptime_ms: 1_000, payload: Payload::Noop };
+    let append = Message::AppendRequest { prev, entries: vec![entry], commit: prev.index };
+    // An election starts in the same turn, so the node knows no leader and cannot send the proposal again.
+    solo.turn(vec![raft(PEER, 2, append), Input::Campaign]);
+    assert_eq!(solo.replica.raft().last(), id);
+    solo.tick(1_000);
+    assert_eq!(solo.forwarded(), []);
+    assert_eq!(solo.outcomes(), [(1, Err(ProposeError::TimedOut))]);
+}
+
 /// A caller may have a shorter timeout than the node. The error still says whether the proposal was sent.
 #[test]
 fn a_proposal_whose_caller_waits_for_less_ends_earlier_and_as_exactly() {

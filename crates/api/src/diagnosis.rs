@@ -23,7 +23,7 @@ pub enum FindingCode {
     Damaged,
     /// A node started from an outdated copy of its data directory, and has not caught up yet.
     OlderCopy,
-    /// A node lacks many entries.
+    /// A node has not applied many committed entries yet.
     Behind,
     /// The disk of a node is slow.
     SlowDisk,
@@ -119,7 +119,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
         (
             *lag >= LAG_LEN_MIN,
             FindingCode::Behind,
-            format!("node {id} lacks {lag} committed entries"),
+            format!("node {id} has not applied {lag} committed entries yet"),
             "wait until it has caught up. If the number does not fall, check its disk and its network",
         ),
         (

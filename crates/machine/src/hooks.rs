@@ -118,7 +118,7 @@ impl Hooks {
         TableOutcome::Done
     }
 
-    /// Restores a hook from a snapshot.
+    /// Restores a webhook from a snapshot.
     pub(crate) fn restore(&mut self, fields: &mut Fields<'_>) -> Result<(), DecodeError> {
         let name = fields.string(1)?;
         let hook = Hook {

@@ -287,7 +287,9 @@ impl States<'_, '_> {
             );
         }
         let Some(text) = string(&timeout.item, &timeout_path, self.report) else { return };
-        let limit = match duration_ms(text) {
+        // A negative duration is out of range, like a duration of zero.
+        let negative = text.strip_prefix('-').and_then(duration_ms).map(|_| 0);
+        let limit = match duration_ms(text).or(negative) {
             Some(limit_ms) if (1..=TIMEOUT_MS_MAX).contains(&limit_ms) => Some(TimeLimit::Fixed(limit_ms)),
             Some(_) => {
                 let message = "a timeout must be between 1 millisecond and 100 years";

@@ -121,7 +121,7 @@ pub(crate) async fn get(context: &mut Context, target: &str) -> Result<Exit, Fai
         ("changed", moment(instance.changed_ms)),
     ];
     if let Some(deadline_ms) = instance.deadline_ms {
-        let name = if instance.is_final { "deleted at" } else { "times out" };
+        let name = if instance.is_final { "kept until" } else { "times out" };
         rows.push((name, moment(deadline_ms)));
     }
     if instance.is_final {

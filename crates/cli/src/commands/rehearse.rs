@@ -156,7 +156,7 @@ impl Played {
         let Played { step, outcome, state, revision, context } = self;
         let revision = revision.map(|revision| revision.to_string()).unwrap_or_default();
         let context = context.map(|context| Value::Object(context).to_string()).unwrap_or_default();
-        vec![step, outcome, state.unwrap_or_else(|| "(deleted)".to_owned()), revision, context]
+        vec![step, outcome, state.unwrap_or_else(|| "(no instance)".to_owned()), revision, context]
     }
 }
 

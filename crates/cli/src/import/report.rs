@@ -92,7 +92,7 @@ impl Report {
             rows.push(row("answered earlier", counts.answered_earlier));
         }
         if counts.answered_before > 0 {
-            rows.push(row("of these, decided by an earlier import", counts.answered_before));
+            rows.push(row("rows decided by an earlier import", counts.answered_before));
         }
         let seconds = format!("{}.{:01} s", self.elapsed_ms / 1000, self.elapsed_ms % 1000 / 100);
         rows.push(vec!["elapsed".to_owned(), seconds]);

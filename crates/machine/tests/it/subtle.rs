@@ -1,7 +1,7 @@
 //! Tests for edge cases of declared machines, for example in timeouts, transactions and migrations. Each test was added because the other tests
 //! missed a deliberately inserted bug.
 
-use quorate_machine::{Command, Limits, Take};
+use quorate_machine::{Command, Format, Limits, Take, parse};
 
 use crate::contexts::{MINUTE_MS, create, driver};
 use crate::support::{Driver, propose, told};
@@ -183,4 +183,13 @@ fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
         fault.starts_with("1: after the migration ctx.n would be invalid") && plan[0].to.is_some(),
         "{fault}"
     );
+}
+
+#[test]
+fn a_fixed_timeout_outside_its_range_is_refused_with_the_range() {
+    for timeout in ["-1s", "0s", "36501d"] {
+        let plan = PLAN.replace("GUARD", "true").replace("ctx.pause", timeout);
+        let refusal = parse(&plan, Format::Toml).faults[0].render("plan.toml", &plan);
+        assert!(refusal.contains("between 1 millisecond and 100 years"), "{timeout}: {refusal}");
+    }
 }

@@ -127,16 +127,17 @@ fn a_proposal_that_was_sent_ends_as_unknown_when_its_time_is_over() {
 fn a_proposal_whose_entry_was_replaced_ends_as_unknown() {
     let mut solo = Solo::leader_of(3, |_| {});
     let prev = solo.replica.raft().last();
-    solo.turn(vec![propose(1, key(), 5, false)]);
+    // The new leader has only one entry. It replaces the first proposal, and the second proposal is cut off.
+    solo.turn(vec![propose(1, key(), 5, false), propose(2, None, 6, false)]);
     let id = EntryId::new(2, prev.index.0 + 1);
     let entry = Entry { id, timestamp_ms: 1_000, uptime_ms: 1_000, payload: Payload::Noop };
     let append = Message::AppendRequest { prev, entries: vec![entry], commit: prev.index };
-    // An election starts in the same turn, so the node knows no leader and cannot send the proposal again.
+    // An election starts in the same turn, so the node knows no leader and cannot send the proposals again.
     solo.turn(vec![raft(PEER, 2, append), Input::Campaign]);
     assert_eq!(solo.replica.raft().last(), id);
     solo.tick(1_000);
     assert_eq!(solo.forwarded(), []);
-    assert_eq!(solo.outcomes(), [(1, Err(ProposeError::TimedOut))]);
+    assert_eq!(solo.outcomes(), [1, 2].map(|ticket| (ticket, Err(ProposeError::TimedOut))));
 }
 
 /// A caller may have a shorter timeout than the node. The error still says whether the proposal was sent.

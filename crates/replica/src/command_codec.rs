@@ -11,7 +11,7 @@
 //! may ignore. A field that an older release must not ignore needs a new version: then every node of the older release refuses the command. The
 //! body is the last part. After decoding, it shares the memory of the received bytes.
 
-use bytes::{BufMut, Bytes};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
 use crate::state_machine::DecodeError;
@@ -45,34 +45,39 @@ impl CommandEnvelope {
     /// # Errors
     /// As [`check`](Self::check).
     pub fn encode(&self) -> Result<Bytes, DecodeError> {
+        self.encode_in(&mut BytesMut::new())
+    }
+
+    /// Encodes the envelope into the free capacity of the empty buffer `out`. The result shares that memory, and `out` is empty again.
+    pub(crate) fn encode_in(&self, out: &mut BytesMut) -> Result<Bytes, DecodeError> {
         self.check()?;
         let texts = [&self.actor, &self.trace, &self.baggage].into_iter().flatten();
         let text_bytes = texts.map(String::len).sum::<usize>();
-        let mut out = Vec::with_capacity(FIXED_BYTES_MAX + text_bytes + self.body.len());
+        out.reserve(FIXED_BYTES_MAX + text_bytes + self.body.len());
         out.put_u8(VERSION);
         out.put_u8(self.kind as u8);
         match &self.request_id {
             None => {}
             Some(RequestId::Session { session, sequence, acknowledged }) => {
-                put_head(&mut out, TAG_SESSION, SESSION_BYTES);
+                put_head(out, TAG_SESSION, SESSION_BYTES);
                 out.put_u128_le(*session);
                 out.put_u64_le(*sequence);
                 out.put_u64_le(*acknowledged);
             }
-            Some(RequestId::Key(key)) => put_field(&mut out, TAG_KEY, key),
+            Some(RequestId::Key(key)) => put_field(out, TAG_KEY, key),
         }
-        self.actor.iter().for_each(|actor| put_field(&mut out, TAG_ACTOR, actor.as_bytes()));
-        self.trace.iter().for_each(|trace| put_field(&mut out, TAG_TRACE, trace.as_bytes()));
+        self.actor.iter().for_each(|actor| put_field(out, TAG_ACTOR, actor.as_bytes()));
+        self.trace.iter().for_each(|trace| put_field(out, TAG_TRACE, trace.as_bytes()));
         if self.node_session {
-            put_field(&mut out, TAG_NODE_SESSION, &[]);
+            put_field(out, TAG_NODE_SESSION, &[]);
         }
         if self.age_ms > 0 {
-            put_field(&mut out, TAG_AGE, &self.age_ms.to_le_bytes());
+            put_field(out, TAG_AGE, &self.age_ms.to_le_bytes());
         }
-        self.baggage.iter().for_each(|baggage| put_field(&mut out, TAG_BAGGAGE, baggage.as_bytes()));
+        self.baggage.iter().for_each(|baggage| put_field(out, TAG_BAGGAGE, baggage.as_bytes()));
         out.put_u8(TAG_BODY);
         out.put_slice(&self.body);
-        Ok(out.into())
+        Ok(out.split().freeze())
     }
 
     /// Decodes an envelope. The body shares the memory of `bytes`.
@@ -145,12 +150,12 @@ impl CommandEnvelope {
 }
 
 /// Appends a field: its tag, length and value.
-fn put_field(out: &mut Vec<u8>, tag: u8, value: &[u8]) {
+fn put_field(out: &mut BytesMut, tag: u8, value: &[u8]) {
     put_head(out, tag, value.len());
     out.put_slice(value);
 }
 
-fn put_head(out: &mut Vec<u8>, tag: u8, len: usize) {
+fn put_head(out: &mut BytesMut, tag: u8, len: usize) {
     out.put_u8(tag);
     out.put_u16_le(u16::try_from(len).expect("the limits of all fields fit sixteen bits"));
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quorate_core::types::{EntryId, NodeId};
 
 use crate::callers::{Asker, Caller, Callers};
@@ -24,6 +24,9 @@ pub(crate) struct Proposals {
     pub(crate) unnamed: Vec<u64>,
     /// The session that gives a request id to proposals without one.
     pub(crate) session: OwnSession,
+    /// The free part of the block into which local proposals are encoded. Consecutive entries share a block, so they need no allocation
+    /// of their own, and the other threads read them from consecutive addresses.
+    pub(crate) block: BytesMut,
 }
 
 #[derive(Debug)]
@@ -83,6 +86,7 @@ impl Proposals {
             bytes: 0,
             unnamed: Vec::new(),
             session: OwnSession::new(session),
+            block: BytesMut::with_capacity(BLOCK_BYTES),
         }
     }
 
@@ -124,8 +128,7 @@ impl Proposals {
                 };
                 envelope.request_id = Some(RequestId::Session { session, sequence, acknowledged });
                 envelope.node_session = true;
-                let bytes =
-                    envelope.encode().expect("the limits of its fields were checked when it was accepted");
+                let bytes = envelope.encode_in(&mut self.block).expect("its limits were checked");
                 proposal.command = Command::Encoded { bytes: bytes.clone(), own: Some((session, sequence)) };
                 bytes
             }
@@ -133,3 +136,6 @@ impl Proposals {
         Some((proposal, bytes))
     }
 }
+
+/// The size of a block of encoded proposals. It is small, because a block stays in memory until all its entries are dropped.
+const BLOCK_BYTES: usize = 8 << 10;

@@ -37,7 +37,7 @@ impl Replica {
         let timeout = patience_ticks.unwrap_or(u64::MAX).min(self.config.proposal_timeout_ticks);
         let bytes = command.body.len();
         let command = if command.request_id.is_some() {
-            let bytes = command.encode().expect("the limits of its fields were checked before");
+            let bytes = command.encode_in(&mut self.proposals.block).expect("its limits were checked");
             Command::Encoded { bytes, own: None }
         } else {
             Command::Unnamed(command)

@@ -16,7 +16,8 @@ pub struct TransportConfig {
     /// How many bytes of frames may wait for one peer, headers included. Must hold at least one frame of the largest
     /// size.
     pub peer_queue_bytes_max: usize,
-    /// Frames are joined into writes of about this size in bytes. A larger frame is written alone.
+    /// Small frames are copied into one buffer of up to this many bytes, so that they share a write. A body that does not fit is written
+    /// together with the buffer, without a copy.
     pub write_batch_bytes_max: usize,
     /// The largest read from the socket in bytes.
     pub read_buffer_bytes: usize,
@@ -66,7 +67,7 @@ impl Default for TransportConfig {
             frame_body_bytes_max: 16 * 1024 * 1024,
             peer_queue_len_max: 4096,
             peer_queue_bytes_max: 64 * 1024 * 1024,
-            write_batch_bytes_max: 1024 * 1024,
+            write_batch_bytes_max: 8 * 1024,
             read_buffer_bytes: 128 * 1024,
             inbound_batch_len_max: 256,
             inbound_bytes_max: 32 * 1024 * 1024,

@@ -50,16 +50,21 @@ impl Frame {
     /// # Panics
     /// If the length of the body exceeds 32 bits; [`crate::Link::try_send`] refuses such a frame.
     pub fn encode(&self, into: &mut BytesMut) {
+        into.reserve(self.wire_len_bytes());
+        self.encode_header(into);
+        into.put_slice(&self.body);
+    }
+
+    /// Appends only the header. On the wire, the body must follow it.
+    pub(crate) fn encode_header(&self, into: &mut BytesMut) {
         let length = u32::try_from(self.body.len()).expect("the sender checks the limit, which fits 32 bits");
         let mut head = [0u8; 8];
         head[0..4].copy_from_slice(&length.to_le_bytes());
         head[4] = self.kind;
         let check = header_check(&head);
         head[6..8].copy_from_slice(&check.to_le_bytes());
-        into.reserve(self.wire_len_bytes());
         into.put_slice(&head);
         into.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(&head), &self.body));
-        into.put_slice(&self.body);
     }
 }
 

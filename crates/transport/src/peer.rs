@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use quorate_core::types::{NodeId, StartId};
 use quorate_tls::{Shown as Certificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -417,7 +417,7 @@ impl Worker {
         }
     }
 
-    /// Writes the frames to the socket, in batches of about `write_batch_bytes_max` bytes.
+    /// Writes the frames to the socket. Small frames are copied into one buffer, so that they share a write. A large body is not copied.
     async fn write_frames(
         &mut self,
         frames: &[Frame],
@@ -425,24 +425,21 @@ impl Worker {
     ) -> Result<(), LinkError> {
         self.out.clear();
         for frame in frames {
-            frame.encode(&mut self.out);
-            if self.out.len() >= self.endpoint.config.write_batch_bytes_max {
-                self.write_out(write).await?;
+            frame.encode_header(&mut self.out);
+            if self.out.len() + frame.body.len() < self.endpoint.config.write_batch_bytes_max {
+                self.out.extend_from_slice(&frame.body);
+            } else {
+                self.write_out(&frame.body, write).await?;
             }
         }
-        self.write_out(write).await
+        self.write_out(&[], write).await
     }
 
-    /// Writes the encoded frames. The buffer is reused, unless a large frame has made it grow.
-    async fn write_out(&mut self, write: &mut WriteHalf<Stream>) -> Result<(), LinkError> {
-        let config = &self.endpoint.config;
-        write_all(write, &self.out, config.write_timeout_ms).await?;
-        self.shared.bytes_sent.fetch_add(self.out.len() as u64, Ordering::Relaxed);
-        if self.out.capacity() > 2 * config.write_batch_bytes_max {
-            self.out = BytesMut::new();
-        } else {
-            self.out.clear();
-        }
+    /// Writes the buffer, followed by `body`, and empties the buffer.
+    async fn write_out(&mut self, body: &[u8], write: &mut WriteHalf<Stream>) -> Result<(), LinkError> {
+        write_all(write, Buf::chain(&self.out[..], body), self.endpoint.config.write_timeout_ms).await?;
+        self.shared.bytes_sent.fetch_add((self.out.len() + body.len()) as u64, Ordering::Relaxed);
+        self.out.clear();
         Ok(())
     }
 
@@ -492,16 +489,16 @@ async fn watch(read: &mut ReadHalf<Stream>) -> LinkError {
 /// a slow network. With a total timeout, each retry of such a frame would fail again.
 async fn write_all(
     write: &mut (impl AsyncWrite + Unpin),
-    mut bytes: &[u8],
+    mut bytes: impl Buf,
     write_timeout_ms: u64,
 ) -> Result<(), LinkError> {
     const DOING: &str = "writing";
-    while !bytes.is_empty() {
-        let written = timeout(Duration::from_millis(write_timeout_ms), write.write(bytes)).await;
+    while bytes.has_remaining() {
+        let written = timeout(Duration::from_millis(write_timeout_ms), write.write_buf(&mut bytes)).await;
         let written = written.map_err(|_| LinkError::Timeout { doing: DOING, after_ms: write_timeout_ms })?;
         match written {
             Ok(0) => return Err(LinkError::Closed { doing: DOING }),
-            Ok(len) => bytes = &bytes[len..],
+            Ok(_) => {}
             Err(source) => return Err(LinkError::Io { doing: DOING, source }),
         }
     }
@@ -522,6 +519,7 @@ const FRAMES_PER_WAKE_UP_MAX: usize = 1_024;
 mod tests {
     use std::time::Duration;
 
+    use bytes::Buf;
     use tokio::io::AsyncReadExt;
 
     use super::write_all;
@@ -533,17 +531,18 @@ mod tests {
     async fn a_slow_peer_gets_a_large_frame_and_a_peer_that_reads_nothing_is_given_up() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let slow_reader = tokio::spawn(async move {
-            let mut part = [0; 64];
-            for _ in 0..100 {
+            let mut got = vec![0; 6_400];
+            for part in got.chunks_mut(64) {
                 tokio::time::sleep(Duration::from_millis(900)).await;
-                far.read_exact(&mut part).await.expect("the writer goes on");
+                far.read_exact(part).await.expect("the writer goes on");
             }
+            assert_eq!(got, [&[1; 100][..], &[7; 6_300]].concat());
             far
         });
-        let written = write_all(&mut near, &[7; 6_400], 1_000).await;
+        let written = write_all(&mut near, Buf::chain(&[1; 100][..], &[7; 6_300][..]), 1_000).await;
         assert!(written.is_ok(), "{written:?}");
         let _far = slow_reader.await.expect("it has read all");
-        let written = write_all(&mut near, &[7; 6_400], 1_000).await;
+        let written = write_all(&mut near, &[7; 6_400][..], 1_000).await;
         assert!(matches!(written, Err(LinkError::Timeout { after_ms: 1_000, .. })), "{written:?}");
     }
 }

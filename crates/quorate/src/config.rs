@@ -36,6 +36,7 @@ pub struct Config {
     /// The most bytes of commands that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`.
     pub inbox_bytes_max: usize,
     /// The most inputs (proposals, messages and so on) that the node's main loop handles in one turn. The inputs of a turn share one disk write.
+    /// After a short turn, the disk and the peers can start their work while the loop handles the next inputs.
     pub turn_len_max: usize,
     /// The largest command in bytes.
     pub command_bytes_max: usize,
@@ -111,7 +112,7 @@ impl Default for Config {
             clock_drift_max_percent: 10,
             inbox_len_max: 16 * 1024,
             inbox_bytes_max: 64 << 20,
-            turn_len_max: 4 * 1024,
+            turn_len_max: 256,
             command_bytes_max: 1 << 20,
             pending_bytes_max: 64 << 20,
             uncommitted_bytes_max: 64 << 20,

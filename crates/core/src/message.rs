@@ -17,6 +17,21 @@ pub struct Envelope {
     pub message: Message,
 }
 
+impl Envelope {
+    /// Merges `next` into this message if both acknowledge entries to the same leader in the same term: the higher index implies the lower one.
+    /// Returns true if it did. Then `next` need not be sent.
+    pub fn merge(&mut self, next: &Envelope) -> bool {
+        if let Message::AppendResponse { matched } = &mut self.message
+            && let Message::AppendResponse { matched: further } = next.message
+            && (self.to, self.term) == (next.to, next.term)
+        {
+            *matched = further.max(*matched);
+            return true;
+        }
+        false
+    }
+}
+
 /// A peer's report about itself in each heartbeat response: whether it could take over the leadership now.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Standing {
@@ -220,4 +235,28 @@ pub enum Ground {
         /// The old leader's heartbeat round at the transfer. Voters are released from the lease promises of this and earlier rounds.
         round: u64,
     },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Envelope, Message};
+    use crate::types::{Index, NodeId, Term};
+
+    fn acknowledgement(to: u64, term: u64, matched: u64) -> Envelope {
+        let message = Message::AppendResponse { matched: Index(matched) };
+        Envelope { from: NodeId::new(1), to: NodeId::new(to), term: Term(term), message }
+    }
+
+    /// After a merge across terms, a node would acknowledge entries of a new leader to a deposed leader.
+    #[test]
+    fn only_acknowledgements_to_one_leader_in_one_term_are_merged() {
+        let mut kept = acknowledgement(2, 5, 10);
+        assert!(kept.merge(&acknowledgement(2, 5, 20)) && kept.merge(&acknowledgement(2, 5, 15)));
+        let mut other = Envelope { message: Message::PreVoteResponse { granted: true }, ..kept.clone() };
+        assert!(!other.merge(&kept));
+        for next in [acknowledgement(3, 5, 30), acknowledgement(2, 6, 30), other] {
+            assert!(!kept.merge(&next), "{next:?}");
+        }
+        assert_eq!(kept, acknowledgement(2, 5, 20));
+    }
 }

@@ -447,17 +447,9 @@ impl Raft {
 
     /// Sends a message once everything that this node holds now is durable.
     pub(crate) fn promise(&mut self, to: NodeId, message: Message) {
-        let (from, term) = (self.config.node, self.hard_state.term);
-        // Merge consecutive acknowledgements to the same leader: the one with the higher index implies the other.
-        if let Message::AppendResponse { matched } = message
-            && let Some(last) = self.promises.last_mut().filter(|last| last.to == to)
-            && let Message::AppendResponse { matched: before } = &mut last.message
-        {
-            *before = matched.max(*before);
-            return;
-        }
-        let envelope = Envelope { from, to, term, message };
-        if !self.promises.contains(&envelope) {
+        let envelope = Envelope { from: self.config.node, to, term: self.hard_state.term, message };
+        let is_merged = self.promises.last_mut().is_some_and(|last| last.merge(&envelope));
+        if !is_merged && !self.promises.contains(&envelope) {
             self.promises.push(envelope);
         }
     }

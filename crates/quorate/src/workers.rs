@@ -171,7 +171,7 @@ impl LogWorker {
             self.metrics.fsync.observe(begin.elapsed());
             Metrics::add(&self.metrics.log_written_bytes, written);
         }
-        let mut lost = Vec::new();
+        let mut released = Vec::new();
         let mut refused = None;
         for write in writes {
             if write.number > durable.number() {
@@ -179,11 +179,15 @@ impl LogWorker {
                 refused.get_or_insert(write.number);
                 continue;
             }
-            for envelope in write.barrier.release(durable) {
-                let to = envelope.to;
-                if self.peers.send(to, &PeerMessage::Raft(envelope)) == Err(Unsent::Dropped) {
-                    lost.push(to);
-                }
+            released.extend(write.barrier.release(durable));
+        }
+        // Writes that shared the fsync also share one acknowledgement.
+        released.dedup_by(|next, kept| kept.merge(next));
+        let mut lost = Vec::new();
+        for envelope in released {
+            let to = envelope.to;
+            if self.peers.send(to, &PeerMessage::Raft(envelope)) == Err(Unsent::Dropped) {
+                lost.push(to);
             }
         }
         lost.sort_unstable();

@@ -49,13 +49,22 @@ pub(crate) struct Divergence {
     /// The log index of this node's newest state hash.
     own_last: Index,
     /// This node's state hashes that were not sent to the peers yet.
-    pub(crate) untold: Vec<StateMark>,
+    untold: Vec<StateMark>,
+    /// The last tick in which this node sent state hashes.
+    sent_tick: Option<u64>,
     /// The highest log index at which a state hash mismatch was reported. Further mismatches up to this index are not reported, unless a quorum
     /// agrees on one hash and this node's hash differs.
     told_through: Index,
 }
 
 impl Divergence {
+    /// Takes this node's new state hashes, to send them. Returns hashes at most once in each tick, so that they cause few messages under load.
+    /// Later hashes wait for a turn in a later tick, which is at most one heartbeat away while there is a leader.
+    pub(crate) fn take_due(&mut self, tick: u64) -> Option<Vec<StateMark>> {
+        let is_due = !self.untold.is_empty() && self.sent_tick.replace(tick) != Some(tick);
+        is_due.then(|| std::mem::take(&mut self.untold))
+    }
+
     /// Stores the state hashes `marks` that the node `from` computed. At the log index of each one, compares this node's hash with the hashes of the peers.
     ///
     /// `node` is the id of this node, and may equal `from`. A restarted peer may send a hash for the same index again; the new hash replaces the old one.

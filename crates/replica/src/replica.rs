@@ -556,10 +556,7 @@ impl Replica {
 
     /// Sends this node's new state hashes to all other members.
     fn send_marks(&mut self) {
-        let marks = std::mem::take(&mut self.divergence.untold);
-        if marks.is_empty() {
-            return;
-        }
+        let Some(marks) = self.divergence.take_due(self.tick) else { return };
         let node = self.raft.node();
         for peer in self.raft.membership().members().into_iter().filter(|peer| *peer != node) {
             self.send(peer, PeerMessage::StateMarks { marks: marks.clone() });

@@ -12,19 +12,30 @@ fn heard(from: u64, index: u64, hash: u64) -> Input {
     Input::Received { from: NodeId::new(from), message: PeerMessage::StateMarks { marks } }
 }
 
-/// Returns the leader of a cluster with `voters` voters, and the first two state marks (state hashes at an index) that it has sent to node 2.
-fn leader_with_two_marks(voters: u64) -> (Solo, Vec<StateMark>) {
-    let mut solo = Solo::leader_of(voters, |_| {});
-    for n in 0..2 * STATE_MARK_EVERY {
-        solo.turn(vec![propose(n, None, 1, false)]);
+/// Commits and applies `len` commands on the leader. No time passes.
+fn apply_commands(solo: &mut Solo, voters: u64, first_ticket: u64, len: u64) {
+    for n in 0..len {
+        solo.turn(vec![propose(first_ticket + n, None, 1, false)]);
         solo.acknowledge_all(voters);
         solo.apply();
     }
+}
+
+/// The state marks that were sent to node 2 since the last call, one list for each message.
+fn sent_marks(solo: &mut Solo) -> Vec<Vec<StateMark>> {
     let marks = std::mem::take(&mut solo.sent).into_iter().filter_map(|(to, message)| match message {
         PeerMessage::StateMarks { marks } if to == NodeId::new(2) => Some(marks),
         _ => None,
     });
-    let marks: Vec<StateMark> = marks.flatten().collect();
+    marks.collect()
+}
+
+/// Returns the leader of a cluster with `voters` voters, and the first two state marks (state hashes at an index) that it has sent to node 2.
+fn leader_with_two_marks(voters: u64) -> (Solo, Vec<StateMark>) {
+    let mut solo = Solo::leader_of(voters, |_| {});
+    apply_commands(&mut solo, voters, 0, 2 * STATE_MARK_EVERY);
+    solo.tick(1);
+    let marks = sent_marks(&mut solo).concat();
     assert_eq!(marks.iter().map(|mark| mark.index.0).collect::<Vec<_>>(), [64, 128]);
     assert_ne!(marks[0].hash, marks[1].hash);
     (solo, marks)
@@ -46,6 +57,21 @@ fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)
     let expected: Vec<(u64, Vec<u64>, bool)> =
         expected.iter().map(|(index, from, outvoted)| (*index, from.to_vec(), *outvoted)).collect();
     assert_eq!(seen, expected, "{voters} voters, {said:?}");
+}
+
+#[test]
+fn state_marks_are_sent_at_most_once_in_a_tick_and_none_is_lost() {
+    let indices = |solo: &mut Solo| -> Vec<Vec<u64>> {
+        sent_marks(solo).iter().map(|marks| marks.iter().map(|mark| mark.index.0).collect()).collect()
+    };
+    let mut solo = Solo::leader_of(3, |_| {});
+    apply_commands(&mut solo, 3, 0, 3 * STATE_MARK_EVERY);
+    assert_eq!(indices(&mut solo), [[64]], "the first mark does not wait");
+    solo.tick(1);
+    assert_eq!(indices(&mut solo), [[128, 192]]);
+    solo.tick(1);
+    apply_commands(&mut solo, 3, 1_000, STATE_MARK_EVERY);
+    assert_eq!(indices(&mut solo), [[256]], "a turn without marks sends nothing, and delays nothing");
 }
 
 #[test]
@@ -96,10 +122,6 @@ fn a_node_that_is_behind_is_compared_when_it_gets_there() {
         solo.turn((10..4_000).map(|n| heard(peer, 64 * n, 1)).collect());
     }
     assert_eq!(solo.diverged, []);
-    for n in 0..STATE_MARK_EVERY {
-        solo.turn(vec![propose(1_000 + n, None, 1, false)]);
-        solo.acknowledge_all(3);
-        solo.apply();
-    }
+    apply_commands(&mut solo, 3, 1_000, STATE_MARK_EVERY);
     assert_eq!(solo.diverged, [(Index(192), vec![NodeId::new(2), NodeId::new(3)], true)]);
 }

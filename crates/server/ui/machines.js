@@ -101,7 +101,7 @@ export async function instance(signal, repeat, name, id) {
     if (definition?.version !== now.version) definition = (await ask(`/v1/machines/${quoted(name)}?version=${now.version}`)).definition;
     put(state, facts([
       ["State", make("span", { class: "state" }, now.state)], ["Revision", String(now.revision)], ["In this state", since(now.since_ms)],
-      ...(now.deadline_ms ? [[now.final ? "Deleted at" : "Times out", moment(now.deadline_ms)]] : []),
+      ...(now.deadline_ms ? [[now.final ? "Kept until" : "Times out", moment(now.deadline_ms)]] : []),
       ["Version", String(now.version)], ["Context", make("pre", {}, JSON.stringify(now.context, null, 1))],
     ]));
     const form = (event) => {

@@ -246,7 +246,18 @@ impl Cluster {
         self.wait_ready(node)
     }
 
-    /// Tries a downgrade: starts the older binary on the data of a stopped, upgraded node. Waits for the exit, and returns its status and the log.
+    /// Stops an upgraded node, and starts the older program on its data.
+    ///
+    /// # Errors
+    /// If it does not stop, or does not get ready again.
+    pub fn downgrade(&mut self, node: usize) -> Result<()> {
+        self.stop(node)?;
+        self.upgraded.remove(&node);
+        self.run(node)?;
+        self.wait_ready(node)
+    }
+
+    /// Tries a downgrade that must fail: starts the older binary on the data of a stopped, upgraded node. Waits for the exit, and returns its status and the log.
     ///
     /// # Errors
     /// If it does not end.

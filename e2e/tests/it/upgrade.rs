@@ -21,6 +21,7 @@ async fn a_rolling_upgrade_loses_nothing_and_repeats_nothing() {
     let mut cluster = Cluster::start_with(options).expect("three servers of the baseline start");
     let load = Load::start(&cluster, CLIENTS);
     load.progress(SOME).await;
+    let older_level = gauge(&cluster, 0, "quorate_feature_level_max");
     for node in 0..cluster.size() {
         cluster.upgrade(node).expect("the new version starts on the data of the old one");
         load.progress(SOME).await;
@@ -32,19 +33,28 @@ async fn a_rolling_upgrade_loses_nothing_and_repeats_nothing() {
         cluster.wait_ready(node).expect("it gets ready again");
     }
     load.progress(SOME).await;
-    // The new version has raised the feature level. The old version refuses to start on this data, and changes nothing. Known bug Q05.
-    let has_risen = |node| {
-        let metrics = http_get(cluster.api(node), "/metrics").unwrap_or_default();
-        metrics.lines().any(|line| line == "quorate_feature_level 4")
-    };
-    while !(0..cluster.size()).all(has_risen) {
+    let level = gauge(&cluster, 0, "quorate_feature_level_max");
+    while !(0..cluster.size()).all(|node| gauge(&cluster, node, "quorate_feature_level") == level) {
         load.progress(1).await;
     }
-    cluster.stop(0).expect("it runs");
-    let (status, log) = cluster.run_older(0).expect("the old version ends by itself");
-    assert!(!status.success() && log.contains("start a newer binary"), "{status}: {log}");
-    cluster.run(0).expect("the new version starts on the same data");
-    cluster.wait_ready(0).expect("it gets ready again");
+    if level == older_level {
+        // The feature level has not risen, so the old version must understand everything that the new version has written.
+        cluster.downgrade(0).expect("the old version starts on the data of the new one");
+    } else {
+        // The old version refuses to start on this data, and changes nothing. Known bug Q05.
+        cluster.stop(0).expect("it runs");
+        let (status, log) = cluster.run_older(0).expect("the old version ends by itself");
+        assert!(!status.success() && log.contains("start a newer binary"), "{status}: {log}");
+        cluster.run(0).expect("the new version starts on the same data");
+        cluster.wait_ready(0).expect("it gets ready again");
+    }
     load.progress(SOME).await;
     load.stop().await.verify(&cluster).await;
+}
+
+/// The value of the metric `name` on a running node.
+fn gauge(cluster: &Cluster, node: usize, name: &str) -> u64 {
+    let metrics = http_get(cluster.api(node), "/metrics").expect("the node shows its metrics");
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or_else(|| panic!("no metric {name}"))
 }

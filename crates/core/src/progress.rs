@@ -111,17 +111,19 @@ impl Progress {
         if self.loss.is_some() && !planted::is(Bug::OlderCopyCounted) { Index(0) } else { self.matched }
     }
 
-    /// Records a peer's report of a data loss. `number` identifies the loss; 0 means that the peer has lost nothing or has caught up. `last` is the
-    /// end of the leader's log. Returns whether the report is new. Reports in outdated heartbeat responses are ignored.
+    /// Handles a peer's report that it has lost log entries. If the report is new, the leader forgets which entries the peer has acknowledged.
+    /// Returns whether the report is new.
     ///
-    /// A new loss resets the match index. A delayed acknowledgement from before the loss may wrongly raise it again. This corrects itself: the next
-    /// heartbeat names the acknowledged entry, and the peer, which lacks it, reports a new loss.
+    /// - `round`: the heartbeat round that the peer answered. A report from an old round is ignored.
+    /// - `number`: the peer gives each loss a new number. 0 means that the peer lacks nothing.
+    /// - `last`: the last entry of the leader's log.
     pub(crate) fn on_loss_told(&mut self, round: u64, number: u64, last: EntryId) -> bool {
         if round < self.confirmed_round || number == self.loss.map_or(0, |loss| loss.number) {
             return false;
         }
         self.loss = (number > 0).then_some(Loss { number, through: last });
         if number > 0 {
+            // A delayed acknowledgement may raise `matched` again by mistake. Then the peer notices this in the next heartbeat, and reports a new loss.
             self.matched = Index(0);
             self.next = last.index.next();
             self.stalled_ticks = 0;

@@ -12,7 +12,7 @@ use quorate_replica::peer_message::PeerMessage;
 use quorate_transport::{Frame, Lane, Link, LinkStatus, SendError};
 use tokio_util::sync::CancellationToken;
 
-/// The links of a node.
+/// The outgoing network connections (links) from this node to the other nodes.
 pub(crate) struct Peers {
     links: RwLock<BTreeMap<NodeId, Linked>>,
     connect: Box<Connect>,

@@ -38,7 +38,8 @@ async fn a_rolling_upgrade_loses_nothing_and_repeats_nothing() {
         load.progress(1).await;
     }
     if level == older_level {
-        // The feature level has not risen, so the old version must understand everything that the new version has written.
+        // The feature level has not risen, so the old version must understand everything that the new version has written. The metrics do not show
+        // the level of the engine. A change that raises only that level must extend the condition above.
         cluster.downgrade(0).expect("the old version starts on the data of the new one");
     } else {
         // The old version refuses to start on this data, and changes nothing. Known bug Q05.

@@ -137,6 +137,6 @@ impl Proposals {
     }
 }
 
-/// The usual size of a block of encoded proposals. It is small, because a block stays in memory until all its entries are dropped. A larger
-/// command gets a larger block, which later commands may use again.
+/// The usual size of a block of encoded proposals. It is small, because a block stays in memory until all its entries are dropped. A command
+/// that exceeds this size gets a larger block, which later commands may use again.
 const BLOCK_BYTES: usize = 8 << 10;

@@ -101,8 +101,8 @@ pub trait Codec: Sized + Send + 'static {
     /// Appends the value to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Decodes a value that fills all of `bytes`. Copy any part that you keep for long: `bytes` shares its memory with other entries, and a
-    /// slice of it keeps all that memory alive.
+    /// Decodes a value that fills all of `bytes`. Copy the data that your state machine stores. `bytes` is part of a larger buffer
+    /// with other log entries, and a stored slice prevents the node from freeing this buffer.
     ///
     /// # Errors
     /// If the bytes are no such value. A command that does not decode is refused. So all binaries in a cluster must decode the same

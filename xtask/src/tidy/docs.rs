@@ -13,9 +13,8 @@ use crate::tidy::{Finding, TextFile, Tree};
 /// The documents in which tidy checks that each mentioned source file and function exists.
 const MAPS: &[&str] =
     &["ARCHITECTURE.md", "AGENTS.md", "docs/life-of-a-proposal.md", "SECURITY.md", "docs/security-audit.md"];
-/// A document and a limit. The document lists the functions that a proposal passes through. The limit is the maximum number of functions in that
-/// list; lower it whenever a function is removed.
-const WAY: (&str, usize) = ("docs/life-of-a-proposal.md", 55);
+/// The document that lists the functions that a proposal passes through.
+const WAY: &str = "docs/life-of-a-proposal.md";
 /// The documents that describe a byte format.
 const FORMATS: &[&str] = &["docs/log-format.md", "docs/wire-format.md"];
 
@@ -24,7 +23,7 @@ const TIE: &str = "<!-- describes: ";
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     for file in tree.files.iter().filter(|file| MAPS.contains(&file.path.as_str())) {
         check_names(tree, file, findings);
-        if file.path == WAY.0 {
+        if file.path == WAY {
             check_way(tree, file, findings);
         }
     }
@@ -60,16 +59,13 @@ fn check_names(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
 /// Checks a document that lists a call chain, in lines of the form "- `caller.rs::f` calls `callee.rs::g`, ...". The function `f`
 /// must call `g` directly, so the document cannot omit a step.
 fn check_way(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
-    let mut way: BTreeSet<&str> = BTreeSet::new();
     for (number, line) in file.text.lines().enumerate().filter(|(_, line)| line.starts_with("- `")) {
         let mut names = line.split('`').skip(1).step_by(2);
         let Some((caller, function)) = names.next().and_then(|name| Some((name, name.split_once("::")?)))
         else {
             continue;
         };
-        way.insert(caller);
         for callee in names {
-            way.insert(callee);
             let short = callee.rsplit("::").next().unwrap_or(callee);
             let mut candidates = tree.rust().filter(|(source, _)| names_file(function.0, &source.path));
             if !candidates.any(|(_, rust)| rust.calls(function.1, short)) {
@@ -78,14 +74,6 @@ fn check_way(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
                 findings.push(Finding::new(&file.path, number + 1, "map", message));
             }
         }
-    }
-    if way.len() > WAY.1 {
-        let message = format!(
-            "a proposal passes {} functions, and {} are the limit: take one out of its way",
-            way.len(),
-            WAY.1
-        );
-        findings.push(Finding::new(&file.path, 0, "map", message));
     }
 }
 

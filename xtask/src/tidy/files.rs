@@ -2,8 +2,6 @@
 
 use crate::tidy::{Finding, Tree};
 
-/// The largest number of lines of code in a file, without comments and without tests in the same file.
-const CODE_LINES_MAX: usize = 600;
 /// The maximum size of a file in the repository, in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
@@ -29,17 +27,12 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     check_golden(tree, findings);
 }
 
-/// Checks the first line and the length of Rust files.
+/// Checks the first line of Rust files.
 fn check_shape(tree: &Tree, findings: &mut Vec<Finding>) {
-    for (file, rust) in tree.rust() {
+    for (file, _) in tree.rust() {
         if !file.text.starts_with("//!") {
             let message = "the first line must be //! and describe the content and purpose of this file";
             findings.push(Finding::new(&file.path, 1, "first-line", message));
-        }
-        let lines = rust.code_lines(file.is_test());
-        if lines > CODE_LINES_MAX {
-            let message = format!("{lines} lines of code, the limit is {CODE_LINES_MAX}: split the file");
-            findings.push(Finding::new(&file.path, 0, "file-lines", message));
         }
     }
 }

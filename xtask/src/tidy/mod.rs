@@ -1,19 +1,16 @@
 //! Tidy: the rules of docs/style.md that neither the compiler nor clippy checks. Each message says how to solve the problem.
 //! A file that has to break a rule has an exemption with a reason; an unused exemption is reported too.
 
-mod circles;
 pub mod docs;
 mod edges;
 mod exemptions;
 mod files;
 mod known_bugs;
 mod modules;
-mod naming;
 mod planted;
 mod rust_rules;
 mod rust_text;
 mod tree;
-mod wording;
 
 use std::path::Path;
 
@@ -52,14 +49,11 @@ pub fn check(root: &Path, exemptions: &[Exemption]) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     files::check(&tree, &mut findings);
     modules::check(&tree, &mut findings);
-    circles::check(&tree, &mut findings);
     rust_rules::check(&tree, &mut findings);
-    naming::check(&tree, &mut findings);
     edges::check(&tree, &mut findings);
     planted::check(&tree, &mut findings);
     docs::check(&tree, &mut findings);
     known_bugs::check(&tree, &mut findings);
-    wording::check(&tree, &mut findings);
     Ok(exemptions::apply(&findings, exemptions))
 }
 

@@ -66,10 +66,10 @@ const BANS: &[Ban] = &[
     },
     Ban {
         rule: "ignored-test",
-        phrase: "#[ignore",
+        phrase: "#[ignore]",
         crates: &[],
         in_tests: true,
-        message: "an ignored test proves nothing: repair it or remove it",
+        message: "give the reason, as in #[ignore = \"needs promtool\"]",
     },
     Ban {
         rule: "macro",

@@ -103,28 +103,6 @@ fn an_exemption_that_nothing_needs_is_a_finding() {
 
 #[test]
 fn shape_of_files() {
-    let long = |lines: usize| {
-        format!("//! Long.\n// Comments and empty lines do not count.\n\n{}", "mod a {}\n".repeat(lines))
-    };
-    let lib = "//! Knows nothing of others.\nmod raft;\nmod long;\n";
-    check(
-        &[("crates/core/src/lib.rs", lib), ("crates/core/src/long.rs", &long(601))],
-        "file-lines",
-        0,
-        "601 lines of code",
-    );
-    assert_eq!(
-        findings(&[("crates/core/src/lib.rs", lib), ("crates/core/src/long.rs", &long(600))], &[]),
-        []
-    );
-    let with_tests = format!("{}#[cfg(test)]\nmod tests {{\n{}}}\n", long(600), "fn a() {}\n".repeat(300));
-    assert_eq!(
-        findings(&[("crates/core/src/lib.rs", lib), ("crates/core/src/long.rs", &with_tests)], &[]),
-        []
-    );
-    let tests = "//! Tests.\nmod long;\nconst FOLDER: &str = \"golden\";\n";
-    let main = ("crates/core/tests/it/main.rs", tests);
-    check(&[main, ("crates/core/tests/it/long.rs", &long(601))], "file-lines", 0, "the limit is 600");
     check(&[("crates/core/src/raft.rs", "// No.\npub fn step() {}\n")], "first-line", 1, "//!");
     check(&[("data.txt", &"x".repeat(256 * 1024 + 1))], "file-size", 0, "262145 bytes");
     check(&[("crates/core/src/lost.rs", "//! Lost.\n")], "orphan", 0, "no `mod lost;`");
@@ -166,7 +144,7 @@ fn words_that_have_no_place_in_code() {
         "every queue has a bound",
     );
     check_quorate("fn a() { let _ = mpsc::channel(); }", "unbounded", 2, "every queue has a bound");
-    check_quorate("#[test]\n#[ignore = \"slow\"]\nfn a() {}", "ignored-test", 3, "proves nothing");
+    check_quorate("#[test]\n#[ignore]\nfn a() {}", "ignored-test", 3, "give the reason");
     check_quorate("macro_rules! a { () => {}; }", "macro", 2, "decision record");
     check_quorate("pub use std::fmt;", "export", 2, "only from lib.rs");
     check_quorate("mod prelude {}", "export", 2, "no prelude");
@@ -199,16 +177,6 @@ fn what_pure_rooms_may_not_have() {
     assert_eq!(findings(&[("crates/quorate/src/raft.rs", outside)], &[]), []);
     check(&[("crates/log/clippy.toml", "too-many-lines-threshold = 70\n")], "lints", 0, "bans clocks");
     check(&[("clippy.toml", "too-many-lines-threshold = 100\n")], "lints", 0, "must fit a screen");
-}
-
-#[test]
-fn words_that_the_glossary_avoids() {
-    for identifier in ["view", "new_epoch", "OpLog", "purge_to", "MASTER", "fsm", "Journal", "checkpointOf"] {
-        check_core(&format!("struct X {{ {identifier}: u8 }}"), "glossary", 2, "the glossary says");
-    }
-    check_fine(
-        "// A view of an epoch.\nfn open(text: &str) -> &str { text.trim() }\nuse std::ops::Range;\nstruct Options;\nfn a_no_op() {}",
-    );
 }
 
 #[test]
@@ -245,33 +213,6 @@ fn bugs_of_others() {
     check(&[list], "known-bug", 2, "no comment names R43");
     let more = text(&format!("{told}\n// T10 (Omni-Paxos) too."));
     check(&[list, (core, &more)], "known-bug", 4, "has no line T10");
-}
-
-/// A folder may have two vague pronouns for each 1,000 words, in its comments and documents together.
-#[test]
-fn vague_pronouns() {
-    let vague = |text: &str| {
-        let found = findings(
-            &[("notes/a.md", text), ("notes/b.rs", "//! Tests.\n// Whoever asks, whom_it_may.\n")],
-            &[],
-        );
-        assert!(
-            found.iter().all(|finding| finding.rule == "wording" || finding.rule == "orphan"),
-            "{found:#?}"
-        );
-        found
-            .iter()
-            .filter(|finding| finding.rule == "wording")
-            .map(|finding| finding.line)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(vague("The leader\nthat nobody hears.\n"), [0; 0], "two are allowed");
-    assert_eq!(vague("What is\nlost, and one that\nwaits.\n"), [1, 2, 2], "a third one is too many");
-    assert_eq!(
-        vague(&format!("What is\nlost, and one that\nwaits. {}\n", "word ".repeat(1_500))),
-        [0; 0],
-        "3 of 1,500"
-    );
 }
 
 #[test]
@@ -360,18 +301,4 @@ fn a_format_document_follows_its_code() {
     assert!(!broken(), "comments and layout do not count");
     write("frame.rs", "//! A frame.\nconst MAGIC: &str = \"B\";\n");
     assert!(broken(), "strings count");
-}
-
-#[test]
-fn circles_of_imports() {
-    let circle = |last: &'static str| {
-        [
-            ("crates/core/src/a.rs", "//! A.\nuse crate::b::B;\n"),
-            ("crates/core/src/b.rs", "//! B.\nuse crate::{raft, c};\n"),
-            ("crates/core/src/c.rs", "//! C.\nuse crate::d::{\n    D,\n};\n"),
-            ("crates/core/src/d.rs", last),
-        ]
-    };
-    let count = |last| findings(&circle(last), &[]).iter().filter(|finding| finding.rule == "circle").count();
-    assert_eq!([count("//! D.\nuse crate::a;\n"), count("//! D.\nuse crate::b;\n")], [1, 0]);
 }

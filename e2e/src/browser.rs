@@ -11,7 +11,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use crate::BOUND;
-use crate::fault::{NotPermitted, signal};
+use crate::fault::signal;
 
 /// A browser with one page.
 pub struct Browser {
@@ -28,11 +28,7 @@ impl Browser {
     ///
     /// # Errors
     /// If this machine has no `chromium`.
-    pub fn start() -> Result<Browser, NotPermitted> {
-        Browser::try_start().map_err(|error| NotPermitted(format!("no chromium: {error:#}")))
-    }
-
-    fn try_start() -> Result<Browser> {
+    pub fn start() -> Result<Browser> {
         let profile = tempfile::tempdir()?;
         // Chromium reads commands from file descriptor 3 and writes answers to descriptor 4; the shell connects both to pipes of this process.
         // `timeout` ends Chromium after five minutes, so that a hanging page cannot block the test for ever.

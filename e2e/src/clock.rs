@@ -4,9 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
-
-use crate::fault::NotPermitted;
+use anyhow::{Context, Result};
 
 /// The system library folders. In each of them, the search for libfaketime tries the subfolders `*/faketime/` and `faketime/`.
 const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
@@ -24,12 +22,12 @@ impl Clocks {
     ///
     /// # Errors
     /// If the library is not installed.
-    pub fn find() -> Result<Clocks, NotPermitted> {
-        let missing = || NotPermitted("no library faketime, by which clocks could jump".to_owned());
-        let library = LIBRARIES.iter().map(Path::new).find_map(library_below).ok_or_else(missing)?;
-        let offsets =
-            tempfile::tempdir().map_err(|error| NotPermitted(format!("no temporary folder: {error}")))?;
-        Ok(Clocks { library, offsets })
+    pub fn find() -> Result<Clocks> {
+        let library = LIBRARIES.iter().map(Path::new).find_map(library_below);
+        Ok(Clocks {
+            library: library.context("libfaketime is not installed")?,
+            offsets: tempfile::tempdir()?,
+        })
     }
 
     fn offset(&self, node: usize) -> PathBuf {

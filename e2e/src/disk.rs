@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::BOUND;
-use crate::fault::NotPermitted;
 
 /// A small file system. Dropping it unmounts it; drop the processes that use it first.
 pub struct SmallDisk {
@@ -25,32 +24,25 @@ impl SmallDisk {
     ///
     /// # Errors
     /// If this user may not mount a file system.
-    pub fn in_memory(bytes: u64) -> Result<SmallDisk, NotPermitted> {
-        let mount = || {
-            let dir = tempfile::tempdir()?;
-            run(Command::new("mount")
-                .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "quorate-e2e"])
-                .arg(dir.path()))?;
-            Ok(SmallDisk { dir, image: None })
-        };
-        mount().map_err(no_disk)
+    pub fn in_memory(bytes: u64) -> Result<SmallDisk> {
+        let dir = tempfile::tempdir()?;
+        run(Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "quorate-e2e"])
+            .arg(dir.path()))?;
+        Ok(SmallDisk { dir, image: None })
     }
 
     /// A file system of this many bytes on its own device: ext4 on a loop device, which keeps unsynced data in memory.
     ///
     /// # Errors
-    /// If this user may not mount a file system, or cannot cut its power.
-    pub fn on_device(bytes: u64) -> Result<SmallDisk, NotPermitted> {
-        let mount = || {
-            let (dir, image) = (tempfile::tempdir()?, tempfile::NamedTempFile::new()?);
-            image.as_file().set_len(bytes)?;
-            run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image.path()))?;
-            run(Command::new("python3").args(["-c", "import fcntl"]))?;
-            let disk = SmallDisk { dir, image: Some(image) };
-            disk.mount_device()?;
-            Ok(disk)
-        };
-        mount().map_err(no_disk)
+    /// If this user may not mount a file system.
+    pub fn on_device(bytes: u64) -> Result<SmallDisk> {
+        let (dir, image) = (tempfile::tempdir()?, tempfile::NamedTempFile::new()?);
+        image.as_file().set_len(bytes)?;
+        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image.path()))?;
+        let disk = SmallDisk { dir, image: Some(image) };
+        disk.mount_device()?;
+        Ok(disk)
     }
 
     /// Mounts the image with a journal commit interval of 300 s, so that ext4 does not commit by itself during a test.
@@ -139,11 +131,6 @@ impl Drop for SmallDisk {
         let mut umount = Command::new("umount");
         let _ = umount.arg("-l").arg(self.dir.path()).stderr(Stdio::null()).status();
     }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "it is the last that is done with an error")]
-fn no_disk(error: anyhow::Error) -> NotPermitted {
-    NotPermitted(format!("no small file system: {error:#}"))
 }
 
 fn run(command: &mut Command) -> Result<()> {

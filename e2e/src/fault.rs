@@ -1,37 +1,13 @@
 //! Injects faults into any running process: pauses the process, makes its fsync calls slow or fail, or makes its disk appear full. Returns an error
 //! if the test machine does not permit the fault.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::BOUND;
-
-/// The reason why a test cannot inject a fault on the computer on which it runs.
-#[derive(Debug)]
-pub struct NotPermitted(pub String);
-
-/// Lets a test skip itself if this machine does not permit a fault. Returns the value in `tried`, or prints `skipped: reason` and returns `None`. The
-/// CI script counts the printed lines. If `E2E_NO_SKIP` is set, this function panics instead of skipping.
-pub fn permitted<T>(tried: Result<T, NotPermitted>) -> Option<T> {
-    match tried {
-        Ok(given) => Some(given),
-        Err(NotPermitted(why)) => {
-            assert!(std::env::var_os("E2E_NO_SKIP").is_none(), "skipped although E2E_NO_SKIP is set: {why}");
-            let test = std::thread::current().name().unwrap_or("a test").to_owned();
-            tell_skipped(&format!("skipped: {why} ({test})"));
-            None
-        }
-    }
-}
-
-/// Writes a line directly to stderr, because the test harness hides the captured output of a passed test.
-pub(crate) fn tell_skipped(line: &str) {
-    // If stderr is closed, the line is lost.
-    let _ = std::io::stderr().write_all(format!("\n{line}\n").as_bytes());
-}
 
 /// Sends a signal, by its name as in `STOP`.
 ///
@@ -91,7 +67,7 @@ impl Tracer {
     ///
     /// # Errors
     /// If there is no `strace`, or it may not attach.
-    pub fn attach(pid: u32, fault: DiskFault) -> Result<Tracer, NotPermitted> {
+    pub fn attach(pid: u32, fault: DiskFault) -> Result<Tracer> {
         let (call, what) = match fault {
             DiskFault::SyncError => ("fdatasync", "error=EIO".to_owned()),
             DiskFault::SyncDelay(delay) => ("fdatasync", format!("delay_enter={}", delay.as_micros())),
@@ -101,7 +77,7 @@ impl Tracer {
         let mut command = Command::new("strace");
         command.args(["-f", "-o", "/dev/null", "-e", &trace, "-e", &inject, "-p", &pid.to_string()]);
         let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-        let mut strace = spawned.map_err(|error| NotPermitted(format!("no strace: {error}")))?;
+        let mut strace = spawned.context("running strace")?;
         let told = strace.stderr.take().map(BufReader::new);
         let mut lines = told.into_iter().flat_map(BufRead::lines).map_while(Result::ok);
         let mut said = String::new();
@@ -115,7 +91,7 @@ impl Tracer {
         }
         // `strace` has closed its output without attaching, so it is exiting.
         let _ = strace.wait();
-        Err(NotPermitted(format!("strace does not attach: {said}")))
+        bail!("strace does not attach: {said}")
     }
 }
 

@@ -71,8 +71,6 @@ pub struct Options {
     pub data_dirs: BTreeMap<usize, PathBuf>,
     /// Fake wall clocks for the nodes; `None` for the system clock.
     pub clocks: Option<Clocks>,
-    /// An older binary that each node runs until [`Cluster::upgrade`]; `None` for the binary under test.
-    pub older: Option<PathBuf>,
 }
 
 impl Default for Options {
@@ -86,7 +84,6 @@ impl Default for Options {
             settings: SMALL_SEGMENTS,
             data_dirs: BTreeMap::new(),
             clocks: None,
-            older: None,
         }
     }
 }
@@ -116,8 +113,6 @@ pub struct Cluster {
     processes: Vec<Option<Child>>,
     /// The nodes that were removed from the cluster's membership.
     removed: BTreeSet<usize>,
-    /// In a cluster that was started with an older binary: the nodes that were upgraded to the binary under test.
-    upgraded: BTreeSet<usize>,
 }
 
 /// The time limit of each wait in a test. It only ends tests that hang, and is long because some test machines are very slow.
@@ -157,7 +152,6 @@ impl Cluster {
             addresses,
             processes,
             removed: BTreeSet::new(),
-            upgraded: BTreeSet::new(),
         };
         for node in 0..size {
             cluster.write_config(node)?;
@@ -215,8 +209,7 @@ impl Cluster {
     pub fn run(&mut self, node: usize) -> Result<()> {
         ensure!(self.processes[node].is_none(), "node {} runs already", node + 1);
         let log = File::options().create(true).append(true).open(self.log(node))?;
-        let older = self.options.older.as_deref().filter(|_| !self.upgraded.contains(&node));
-        let program = if let Some(older) = older { older } else { quorate()? };
+        let program = quorate()?;
         let mut command = match &self.net {
             Some(net) => net.command(node, program),
             None => Command::new(program),
@@ -233,39 +226,6 @@ impl Cluster {
             .spawn()?;
         self.processes[node] = Some(child);
         Ok(())
-    }
-
-    /// Stops a node that runs an older program, and starts the one under test on its data.
-    ///
-    /// # Errors
-    /// If the node does not shut down cleanly or does not start.
-    pub fn upgrade(&mut self, node: usize) -> Result<()> {
-        self.stop(node)?;
-        self.upgraded.insert(node);
-        self.run(node)?;
-        self.wait_ready(node)
-    }
-
-    /// Stops an upgraded node, and starts the older program on its data.
-    ///
-    /// # Errors
-    /// If it does not stop, or does not get ready again.
-    pub fn downgrade(&mut self, node: usize) -> Result<()> {
-        self.stop(node)?;
-        self.upgraded.remove(&node);
-        self.run(node)?;
-        self.wait_ready(node)
-    }
-
-    /// Tries a downgrade that must fail: starts the older binary on the data of a stopped, upgraded node. Waits for the exit, and returns its status and the log.
-    ///
-    /// # Errors
-    /// If it does not end.
-    pub fn run_older(&mut self, node: usize) -> Result<(ExitStatus, String)> {
-        self.upgraded.remove(&node);
-        self.run(node)?;
-        self.upgraded.insert(node);
-        self.wait_end(node)
     }
 
     /// Kills a node with SIGKILL.

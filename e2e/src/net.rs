@@ -9,11 +9,9 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Mutex, MutexGuard};
 
 use anyhow::{Context, Result, ensure};
-
-use crate::fault::{NotPermitted, tell_skipped};
 
 /// The environment variable that is set when a test runs inside its own namespaces.
 const INSIDE: &str = "E2E_INSIDE";
@@ -32,26 +30,16 @@ pub enum Place {
 /// child process, this function only returns `Place::Inside`.
 ///
 /// # Errors
-/// If this machine permits no such namespaces for this user.
-pub fn enclosed(test: &str) -> Result<Place, NotPermitted> {
-    static PROBED: OnceLock<Result<(), String>> = OnceLock::new();
+/// If the child process cannot be started.
+pub fn enclosed(test: &str) -> Result<Place> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(Place::Inside);
     }
-    let told = |error: anyhow::Error| format!("no network namespaces: {error:#}");
-    let probed = PROBED.get_or_init(|| probe().map_err(told));
-    probed.clone().map_err(NotPermitted)?;
+    let mut command = unshare()?;
+    command.arg(std::env::current_exe()?).args(["--exact", test, "--include-ignored", "--nocapture"]);
     // The binary is built outside the namespaces, where cargo can reach the network.
-    let built = crate::quorate().and_then(|binary| Ok((binary, unshare()?)));
-    let run = built.and_then(|(binary, mut command)| {
-        let own = std::env::current_exe()?;
-        command.arg(own).args(["--exact", test, "--nocapture"]).env(INSIDE, "1").env(crate::BUILT, binary);
-        let output = command.stdin(Stdio::null()).output()?;
-        let told = String::from_utf8_lossy(&output.stderr);
-        told.lines().filter(|line| line.starts_with("skipped: ")).for_each(tell_skipped);
-        Ok(output)
-    });
-    run.map(Place::Outside).map_err(|error| NotPermitted(told(error)))
+    command.env(INSIDE, "1").env(crate::BUILT, crate::quorate()?);
+    Ok(Place::Outside(command.stdin(Stdio::null()).output().context("running unshare")?))
 }
 
 /// A command that runs a program in new namespaces, as root and with a timeout. The caller appends the program and its arguments.
@@ -67,16 +55,6 @@ fn unshare() -> Result<Command> {
     // When `unshare` exits, the first process in the PID namespace is killed, and with it all other processes there.
     command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     Ok(command)
-}
-
-/// Checks that this machine permits the namespaces, routing rules and rate limits that the tests need.
-fn probe() -> Result<()> {
-    const ALL: &str = "set -e; mount -t tmpfs quorate-e2e /run; ip netns add a; ip netns add b; \
-        ip link add eth0 netns a type veth peer name p1 netns b; ip -n b link set p1 up; \
-        nsenter --net=/run/netns/b sh -c 'echo 1 > /proc/sys/net/ipv4/ip_forward'; \
-        ip -n b rule add from 10.0.1.2 to 10.0.2.2 blackhole; \
-        tc -n b qdisc add dev p1 root tbf rate 64kbit burst 3000 limit 3000";
-    run(unshare()?.args(["sh", "-c", ALL])).map(drop)
 }
 
 /// Unmounts the disks of other tests. A new mount namespace copies all mounts, and the copies would keep those disks busy.

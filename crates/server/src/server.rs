@@ -319,11 +319,8 @@ mod tests {
 
     /// Regression test: the listen backlog was 128. If more clients connected at once, they had to wait for a TCP retransmission.
     #[test]
+    #[ignore = "needs a kernel that allows a listen backlog of 300 (net.core.somaxconn)"]
     fn many_connections_can_wait_to_be_accepted() {
-        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
-        if allowed.trim().parse().unwrap_or(0) < 300 {
-            return println!("skipped: the system allows only a short queue of connections");
-        }
         let (_listener, address) = super::bound(None, "clients", "127.0.0.1:0", "listen.api").unwrap();
         let connect = |_| TcpStream::connect_timeout(&address, Duration::from_secs(10));
         (0..300).map(connect).collect::<Result<Vec<_>, _>>().expect("the queue holds all connections");

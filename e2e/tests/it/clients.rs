@@ -13,7 +13,6 @@ use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::Take;
 use quorate_client::{ClientError, DefinitionFormat, ListQuery, RequestId, Watch, WriteOptions};
 use quorate_e2e::Cluster;
-use quorate_e2e::fault::{NotPermitted, permitted};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -44,18 +43,18 @@ enum Driver {
 }
 
 impl Driver {
-    fn start(language: &str, endpoints: &str) -> Result<Driver, NotPermitted> {
+    fn start(language: &str, endpoints: &str) -> Driver {
         let (program, script) = match language {
-            "rust" => return Ok(Driver::Rust(connect_patiently(endpoints), None)),
+            "rust" => return Driver::Rust(connect_patiently(endpoints), None),
             "python" => ("python3", "driver.py"),
             _ => ("node", "driver.js"),
         };
         let mut command = Command::new(program);
         command.arg(script).current_dir(folder(language)).env("QUORATE_ENDPOINTS", endpoints);
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = started.map_err(|error| NotPermitted(format!("no {program}: {error}")))?;
+        let mut child = started.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
         let (stdin, stdout) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
-        Ok(Driver::Other(child, stdin, BufReader::new(stdout)))
+        Driver::Other(child, stdin, BufReader::new(stdout))
     }
 
     /// Makes a call through the client. Returns the answer, or `{"code", "fate"}` for an error.
@@ -150,12 +149,25 @@ async fn ask_rust(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_clients_do_the_same_although_the_leader_dies() {
-    for language in ["rust", "python", "typescript"] {
-        let mut cluster = Cluster::start(3).expect("three servers start");
-        let Some(mut client) = permitted(Driver::start(language, &cluster.endpoints())) else { continue };
-        behaves(&mut client, &mut cluster).await;
-    }
+async fn the_rust_client_works_although_the_leader_dies() {
+    check_client("rust").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3"]
+async fn the_python_client_works_although_the_leader_dies() {
+    check_client("python").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs node"]
+async fn the_typescript_client_works_although_the_leader_dies() {
+    check_client("typescript").await;
+}
+
+async fn check_client(language: &str) {
+    let mut cluster = Cluster::start(3).expect("three servers start");
+    behaves(&mut Driver::start(language, &cluster.endpoints()), &mut cluster).await;
 }
 
 /// Runs the checks that the client of each language must pass.
@@ -234,6 +246,7 @@ async fn behaves(client: &mut Driver, cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs python3 and node"]
 fn the_examples_of_the_readmes_give_the_shown_output() {
     for (language, program, name) in
         [("python", "python3", "example.py"), ("typescript", "node", "example.mjs")]
@@ -250,10 +263,7 @@ fn the_examples_of_the_readmes_give_the_shown_output() {
         let file = dir.path().join(name);
         std::fs::write(&file, example.replace("\"quorate\"", &module)).expect("it can be written");
         let output = Command::new(program).arg(&file).env("PYTHONPATH", folder(language)).output();
-        let Some(output) = permitted(output.map_err(|error| NotPermitted(format!("no {program}: {error}"))))
-        else {
-            continue;
-        };
+        let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
         let said = String::from_utf8_lossy(&output.stdout);
         assert_eq!(said, shown, "{}", String::from_utf8_lossy(&output.stderr));
     }

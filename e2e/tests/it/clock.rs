@@ -4,7 +4,6 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_e2e::clock::Clocks;
-use quorate_e2e::fault::permitted;
 use quorate_e2e::{Cluster, Options};
 
 use crate::faults::{SOME, loaded, verify};
@@ -48,8 +47,9 @@ async fn times(cluster: &Cluster, load: &Load) -> (Duration, Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime"]
 async fn the_logs_clock_follows_a_quorums_clocks_that_jump_by_hours_and_never_goes_back() {
-    let Some(clocks) = permitted(Clocks::find()) else { return };
+    let clocks = Clocks::find().expect("fake clocks");
     let options = Options { clocks: Some(clocks), ..Options::default() };
     let mut cluster = Cluster::start_with(options).expect("three servers start");
     let (load, leader) = loaded(&cluster).await;

@@ -1,12 +1,11 @@
-//! The console in a real browser, as its users click through it. Without `chromium` the tests are skipped. With
-//! `E2E_PICTURES=FOLDER` they also write screenshots of each view, and those of the tour in the README.
+//! The console in a real browser, as its users click through it. With
+//! `E2E_PICTURES=FOLDER` the tests also write screenshots of each view, and those of the tour in the README.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use quorate_e2e::browser::Browser;
 use quorate_e2e::dev::Dev;
-use quorate_e2e::fault::permitted;
 use quorate_e2e::{cli, data};
 use serde_json::{Value, json};
 
@@ -102,8 +101,9 @@ fn take(browser: &mut Browser, (width, height): (u32, u32), name: &str) {
 const TOUR: (u32, u32) = (1_000, 720);
 
 #[test]
+#[ignore = "needs chromium"]
 fn each_view_shows_the_cluster() {
-    let Some(mut browser) = permitted(Browser::start()) else { return };
+    let mut browser = Browser::start().expect("chromium starts");
     let dir = tempfile::tempdir().expect("a folder");
     let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
     make_orders(&dev, dir.path());
@@ -140,8 +140,9 @@ fn each_view_shows_the_cluster() {
 /// Sends a proposal from the web console using only the keyboard; this fails if a page update takes the focus away from the
 /// input field. The test drops the first response, and checks that the retried proposal is applied only once.
 #[test]
+#[ignore = "needs chromium"]
 fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
-    let Some(mut browser) = permitted(Browser::start()) else { return };
+    let mut browser = Browser::start().expect("chromium starts");
     let dir = tempfile::tempdir().expect("a folder");
     let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
     make_orders(&dev, dir.path());
@@ -193,8 +194,9 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
-    let Some(mut browser) = permitted(Browser::start()) else { return };
+    let mut browser = Browser::start().expect("chromium starts");
     let dir = tempfile::tempdir().expect("a folder");
     let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
     browser.open(&dev.console).expect("it opens");
@@ -235,8 +237,9 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn a_reader_sees_no_button_that_would_be_refused() {
-    let Some(mut browser) = permitted(Browser::start()) else { return };
+    let mut browser = Browser::start().expect("chromium starts");
     let dir = tempfile::tempdir().expect("a folder");
     let dev = Dev::start(&dir.path().join("data"), &["--tls"]).expect("dev starts");
     let certs = dir.path().join("data/certs/client-dev").display().to_string();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_api::instance::CreateInstance;
 use quorate_client::{ClientError, RetryPolicy, WriteOptions};
 use quorate_e2e::disk::SmallDisk;
-use quorate_e2e::fault::{pause, permitted};
+use quorate_e2e::fault::pause;
 use quorate_e2e::{BOUND, Cluster, Options, http_get};
 
 use crate::faults::{SOME, loaded, verify};
@@ -84,23 +84,22 @@ async fn pauses_when_full(disk: SmallDisk) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root to mount a tmpfs"]
 async fn a_node_whose_disk_is_full_refuses_and_goes_on_without_a_restart_when_there_is_space() {
-    if let Some(disk) = permitted(SmallDisk::in_memory(4 << 20)) {
-        pauses_when_full(disk).await;
-    }
+    pauses_when_full(SmallDisk::in_memory(4 << 20).expect("a small file system")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, a loop device and mkfs.ext4"]
 async fn a_node_whose_device_is_full_refuses_and_goes_on_without_a_restart_when_there_is_space() {
-    if let Some(disk) = permitted(SmallDisk::on_device(16 << 20)) {
-        pauses_when_full(disk).await;
-    }
+    pauses_when_full(SmallDisk::on_device(16 << 20).expect("a small file system")).await;
 }
 
 /// All disks are full at once: the nodes accept no writes and lose none, and with free space the same processes continue.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, a loop device and mkfs.ext4"]
 async fn with_the_disks_of_all_nodes_full_the_cluster_waits_for_space() {
-    let Some(disk) = permitted(SmallDisk::on_device(16 << 20)) else { return };
+    let disk = SmallDisk::on_device(16 << 20).expect("a small file system");
     let mut cluster = cluster_on(&disk, 0..3);
     let (load, _) = loaded(&cluster).await;
     let pids: Vec<u32> = (0..3).map(|node| cluster.pid(node).expect("it runs")).collect();
@@ -124,8 +123,9 @@ async fn with_the_disks_of_all_nodes_full_the_cluster_waits_for_space() {
 /// A power failure of all nodes at once: all unsynced data is lost, which `kill -9` cannot show. Every acknowledged write must be there
 /// afterwards. The processes are paused when it happens, so no sync is running.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, a loop device, mkfs.ext4 and python3"]
 async fn whatever_was_acknowledged_survives_a_loss_of_power_of_all_nodes_at_once() {
-    let Some(disk) = permitted(SmallDisk::on_device(256 << 20)) else { return };
+    let disk = SmallDisk::on_device(256 << 20).expect("a small file system");
     let mut cluster = cluster_on(&disk, 0..3);
     let (load, _) = loaded(&cluster).await;
     for _ in 0..OUTAGES {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_api::instance::Instance;
-use quorate_e2e::fault::{DiskFault, Tracer, pause, permitted, signal};
+use quorate_e2e::fault::{DiskFault, Tracer, pause, signal};
 use quorate_e2e::proxy::Rule;
 use quorate_e2e::{BOUND, Cluster, Network, Options, http_answer, http_ask};
 use quorate_sim::check::linearizable::history::{Answer, Call};
@@ -128,16 +128,13 @@ pub(crate) type Heal = Box<dyn FnOnce(&Cluster)>;
 
 /// Checks that one slow follower does not delay the clients of the other nodes, and that it catches up afterwards. If
 /// commits waited for the slow follower, [`MANY`] writes would take four times as long as the time limit [`HELD_UP`].
-pub(crate) async fn causes_no_delay(
-    cluster: Cluster,
-    slow: impl FnOnce(&Cluster, usize, usize) -> Option<Heal>,
-) {
+pub(crate) async fn causes_no_delay(cluster: Cluster, slow: impl FnOnce(&Cluster, usize, usize) -> Heal) {
     let leader = cluster.wait_leader(0, |_| true).expect("a node leads");
     let (other, follower) = ((leader + 1) % 3, (leader + 2) % 3);
     let endpoints = format!("{},{}", cluster.endpoint(leader), cluster.endpoint(other));
     let load = Load::start_at(&endpoints, CLIENTS);
     let before = load.progress(MANY).await;
-    let Some(heal) = slow(&cluster, leader, follower) else { return };
+    let heal = slow(&cluster, leader, follower);
     let during = load.progress(MANY).await;
     println!("{MANY} acknowledgements took {before:?}, with the slow follower {during:?}");
     // Scale the time limit with the duration measured before the fault, so that the test passes on a slow or busy machine.
@@ -158,7 +155,7 @@ async fn a_slow_link_to_one_follower_does_not_hold_up_the_rest_and_it_catches_up
     // Each write takes about 160 bytes on the link to the follower, so 2 KiB/s allow about 13 writes per second.
     let slow = |cluster: &Cluster, leader: usize, follower: usize| {
         cluster.mesh().expect("it has one").wire(leader, follower).set(Rule::rate(2 * 1024));
-        Some(Box::new(|cluster: &Cluster| cluster.heal().expect("it heals")) as Heal)
+        Box::new(|cluster: &Cluster| cluster.heal().expect("it heals")) as Heal
     };
     causes_no_delay(cluster, slow).await;
 }
@@ -182,24 +179,25 @@ async fn a_flapping_link_to_one_follower_does_not_hold_up_the_rest_and_it_catche
                 std::thread::sleep(Duration::from_millis(30));
             }
         });
-        Some(Box::new(move |cluster: &Cluster| {
+        Box::new(move |cluster: &Cluster| {
             stop.store(true, Ordering::Relaxed);
             flapping.join().expect("it does not panic");
             cluster.heal().expect("it heals");
-        }) as Heal)
+        }) as Heal
     };
     causes_no_delay(cluster, slow).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn a_slow_disk_of_one_follower_does_not_hold_up_the_rest() {
     let cluster = three(Network::Loopback);
     // Delay each fsync of the follower by 500 ms. If commits waited for the follower, each client could make at most two proposals per second.
     let slow = |cluster: &Cluster, _: usize, follower: usize| {
         let pid = cluster.pid(follower).expect("it runs");
         let delay = DiskFault::SyncDelay(Duration::from_millis(500));
-        let tracer = permitted(Tracer::attach(pid, delay))?;
-        Some(Box::new(|_: &Cluster| drop(tracer)) as Heal)
+        let tracer = Tracer::attach(pid, delay).expect("strace attaches");
+        Box::new(|_: &Cluster| drop(tracer)) as Heal
     };
     causes_no_delay(cluster, slow).await;
 }
@@ -210,7 +208,7 @@ async fn stops_on_a_failed_sync(victim: impl Fn(usize) -> usize) {
     let (load, leader) = loaded(&cluster).await;
     let victim = victim(leader);
     let pid = cluster.pid(victim).expect("it runs");
-    let Some(tracer) = permitted(Tracer::attach(pid, DiskFault::SyncError)) else { return };
+    let tracer = Tracer::attach(pid, DiskFault::SyncError).expect("strace attaches");
     let begin = Instant::now();
     let (status, log) = cluster.wait_end(victim).expect("a node whose disk fails ends");
     println!("node {} ended after {:?}", victim + 1, begin.elapsed());
@@ -226,11 +224,13 @@ async fn stops_on_a_failed_sync(victim: impl Fn(usize) -> usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn a_follower_whose_sync_fails_stops_with_the_reason_and_the_cluster_goes_on() {
     stops_on_a_failed_sync(|leader| (leader + 1) % 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn a_leader_whose_sync_fails_stops_and_another_takes_over_without_a_loss() {
     stops_on_a_failed_sync(|leader| leader).await;
 }

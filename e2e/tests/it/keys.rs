@@ -8,11 +8,9 @@ use quorate_api::problem::{Fate, ProblemCode};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError, DefinitionFormat, RequestId, WriteOptions};
 use quorate_e2e::clock::Clocks;
-use quorate_e2e::fault::permitted;
 use quorate_e2e::{Cluster, Options};
 
 use crate::load::{connect, connect_patiently};
-use crate::random::setting;
 
 fn keyed(key: String, age: Duration) -> WriteOptions {
     WriteOptions { request_id: Some(RequestId::Key(key)), age, ..WriteOptions::default() }
@@ -36,8 +34,9 @@ async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions)
 
 /// The clocks of all nodes jump by more than a day, and the client repeats its request. Known bug Q06.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime"]
 async fn a_repeated_request_is_answered_once_although_all_clocks_leap() {
-    let Some(clocks) = permitted(Clocks::find()) else { return };
+    let clocks = Clocks::find().expect("fake clocks");
     let options = Options { clocks: Some(clocks), ..Options::default() };
     let cluster = Cluster::start_with(options).expect("three servers start");
     let client = connect_patiently(&cluster.endpoints());
@@ -95,11 +94,8 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
 /// report an unknown outcome, because `not_accepted` would make the client resend the request with a new key. The test is slow: filling the table
 /// takes 524,288 writes. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs minutes for half a million writes"]
 async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
-    if setting("E2E_LONG").is_none() {
-        println!("skipped: half a million writes take minutes; set E2E_LONG=1");
-        return;
-    }
     let cluster = Cluster::start(3).expect("three servers start");
     let client = connect_patiently(&cluster.endpoints());
     create(&client, "lifecycle", "job").await;

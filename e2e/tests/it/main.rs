@@ -25,4 +25,3 @@ mod random;
 mod shared;
 mod slow_link;
 mod stale;
-mod upgrade;

@@ -2,11 +2,11 @@
 //! continue after the faults. Afterwards every acknowledged proposal must be on every node exactly once.
 //!
 //! One test uses proxies, another one network namespaces, which lose whole packets. `E2E_LONG=30 cargo test -p quorate-e2e
-//! --test it mixed -- --nocapture` runs for 30 minutes; `E2E_SEED=7` chooses another order.
+//! --test it mixed -- --ignored --nocapture` runs for 30 minutes; `E2E_SEED=7` chooses another order.
 
 use std::time::{Duration, Instant};
 
-use quorate_e2e::fault::{DiskFault, Tracer, pause, permitted, signal};
+use quorate_e2e::fault::{DiskFault, Tracer, pause, signal};
 use quorate_e2e::net::Net;
 use quorate_e2e::proxy::{Mesh, Rule};
 use quorate_e2e::{Cluster, Network, Options};
@@ -72,7 +72,6 @@ enum Undo {
     /// Undoes an injected fsync error: the test starts the node again. The node stops itself after such an error, but it may not have stopped yet. In
     /// that case the test kills it first.
     Replace(Tracer),
-    Nothing,
 }
 
 /// Injects a fault into the links of `node`, by means of the proxies.
@@ -101,7 +100,7 @@ fn lose(net: &Net, node: usize, fault: Link) {
 
 fn begin(cluster: &mut Cluster, node: usize, fault: Fault) -> Undo {
     let pid = cluster.pid(node).expect("every node runs between the rounds");
-    let disk = |fault| permitted(Tracer::attach(pid, fault));
+    let disk = |fault| Tracer::attach(pid, fault).expect("strace attaches");
     match fault {
         Fault::Killed => {
             cluster.kill(node).expect("it runs");
@@ -117,11 +116,11 @@ fn begin(cluster: &mut Cluster, node: usize, fault: Fault) -> Undo {
         },
         Fault::SyncSlow => {
             let delay = DiskFault::SyncDelay(Duration::from_millis(100));
-            return disk(delay).map_or(Undo::Nothing, Undo::Detach);
+            return Undo::Detach(disk(delay));
         }
-        Fault::SyncError => return disk(DiskFault::SyncError).map_or(Undo::Nothing, Undo::Replace),
+        Fault::SyncError => return Undo::Replace(disk(DiskFault::SyncError)),
         // A node with a full disk pauses its writes and resumes them by itself, so it needs no restart.
-        Fault::DiskFull => return disk(DiskFault::Full).map_or(Undo::Nothing, Undo::Detach),
+        Fault::DiskFull => return Undo::Detach(disk(DiskFault::Full)),
     }
     Undo::Heal
 }
@@ -139,16 +138,17 @@ fn end(cluster: &mut Cluster, node: usize, undo: Undo) {
             }
             cluster.run(node).expect("it starts again");
         }
-        Undo::Nothing => {}
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn mixed_faults_lose_nothing_and_repeat_nothing() {
     mixed(Network::Mesh).await;
 }
 
 #[test]
+#[ignore = "needs strace, network namespaces and iproute2"]
 fn mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing() {
     alone("mixed::mixed_faults_with_lost_packets_lose_nothing_and_repeat_nothing", || mixed(Network::Net));
 }

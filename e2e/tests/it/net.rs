@@ -1,12 +1,10 @@
 //! Lost packets, with each node in its own network namespace: connections that hang and are never closed,
-//! lost answers, links that lose a part of the packets. If this user may not make namespaces, the tests print
-//! that and are skipped.
+//! lost answers, links that lose a part of the packets.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use quorate_e2e::fault::permitted;
 use quorate_e2e::net::{Party, Place, enclosed};
 use quorate_e2e::{BOUND, Cluster, Network, http_get};
 
@@ -14,15 +12,14 @@ use crate::faults::{FEW, Heal, causes_no_delay, loaded, replaced_when, three, ve
 
 /// Runs the calling test again in a child process, inside new Linux namespaces. Only the child executes `body`. `test` is the full name of the test.
 pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F) {
-    match permitted(enclosed(test)) {
-        None => {}
-        Some(Place::Inside) => {
+    match enclosed(test).expect("the test starts again") {
+        Place::Inside => {
             let long = Duration::from_secs(60 * crate::random::setting("E2E_LONG").unwrap_or(0));
             let bounded = async { tokio::time::timeout(RUN_MAX + long, body()).await };
             let ended = tokio::runtime::Runtime::new().expect("a runtime").block_on(bounded);
             ended.expect("a run inside namespaces ends within its bound");
         }
-        Some(Place::Outside(output)) => {
+        Place::Outside(output) => {
             let (out, err) =
                 (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             println!("{out}\n{err}");
@@ -73,6 +70,7 @@ fn exists(cluster: &Cluster, node: usize, id: &str) -> bool {
 
 /// Checks the test network itself: packets are lost in one direction only, the sender gets no error, and TCP retransmits after the fault.
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again() {
     alone("net::what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again", || async {
         let cluster = three(Network::Net);
@@ -109,6 +107,7 @@ fn what_the_network_loses_hangs_in_one_direction_only_and_is_sent_again() {
 }
 
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn a_leader_whose_packets_all_vanish_is_replaced_and_nothing_acknowledged_is_lost() {
     alone("net::a_leader_whose_packets_all_vanish_is_replaced_and_nothing_acknowledged_is_lost", || async {
         let vanish = |cluster: &Cluster, leader| {
@@ -120,6 +119,7 @@ fn a_leader_whose_packets_all_vanish_is_replaced_and_nothing_acknowledged_is_los
 }
 
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn a_leader_whose_sent_packets_vanish_is_replaced_and_nothing_acknowledged_is_lost() {
     alone("net::a_leader_whose_sent_packets_vanish_is_replaced_and_nothing_acknowledged_is_lost", || async {
         let vanish =
@@ -129,6 +129,7 @@ fn a_leader_whose_sent_packets_vanish_is_replaced_and_nothing_acknowledged_is_lo
 }
 
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn a_leader_that_no_packet_reaches_is_replaced_and_nothing_acknowledged_is_lost() {
     alone("net::a_leader_that_no_packet_reaches_is_replaced_and_nothing_acknowledged_is_lost", || async {
         let vanish =
@@ -140,6 +141,7 @@ fn a_leader_that_no_packet_reaches_is_replaced_and_nothing_acknowledged_is_lost(
 /// All answers of the leader to clients are lost, but the nodes reach each other: each proposal is applied, and no
 /// client gets the answer. The clients use the other nodes, and their retries are not applied again.
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn clients_that_hear_no_answer_of_the_leader_go_on_elsewhere_and_nothing_is_repeated() {
     alone(
         "net::clients_that_hear_no_answer_of_the_leader_go_on_elsewhere_and_nothing_is_repeated",
@@ -158,6 +160,7 @@ fn clients_that_hear_no_answer_of_the_leader_go_on_elsewhere_and_nothing_is_repe
 
 /// Packets between the leader and a follower are lost until their TCP connections time out. The nodes reconnect when the network works again.
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connections_are_made_anew() {
     alone(
         "net::a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connections_are_made_anew",
@@ -166,10 +169,10 @@ fn a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connecti
                 let net = cluster.net().expect("it has one");
                 net.lose(Party::Node(leader), Party::Node(follower)).expect("a rule");
                 net.lose(Party::Node(follower), Party::Node(leader)).expect("a rule");
-                Some(Box::new(move |cluster: &Cluster| {
+                Box::new(move |cluster: &Cluster| {
                     cluster.wait_log(leader, "timed out").expect("it notices");
                     cluster.heal().expect("it heals");
-                }) as Heal)
+                }) as Heal
             };
             causes_no_delay(three(Network::Net), slow).await;
         },
@@ -178,6 +181,7 @@ fn a_follower_that_vanishes_for_the_leader_holds_up_nobody_and_its_dead_connecti
 
 /// A node is killed while the network drops its packets, so its peers never see its connections close. The restarted node must still rejoin.
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back() {
     alone("net::a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back", || async {
         let mut cluster = three(Network::Net);
@@ -198,11 +202,12 @@ fn a_node_that_is_killed_and_started_again_while_its_packets_vanish_comes_back()
 
 /// The link to one follower carries 256 kilobits per second and drops the packets above that rate.
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up() {
     alone("net::a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up", || async {
         let slow = |cluster: &Cluster, _: usize, follower: usize| {
             cluster.net().expect("it has one").narrow(follower, 256).expect("a queue");
-            Some(Box::new(move |cluster: &Cluster| {
+            Box::new(move |cluster: &Cluster| {
                 let (begin, net) = (Instant::now(), cluster.net().expect("it has one"));
                 // On a slow machine, the test's traffic may not saturate the link. So halve the link's bandwidth repeatedly until it drops packets.
                 let mut kilobits = 256;
@@ -217,7 +222,7 @@ fn a_link_to_one_follower_that_loses_packets_holds_up_nobody_and_it_catches_up()
                 };
                 println!("{dropped} packets were lost");
                 cluster.heal().expect("it heals");
-            }) as Heal)
+            }) as Heal
         };
         causes_no_delay(three(Network::Net), slow).await;
     });

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_e2e::fault::{DiskFault, Tracer, permitted};
+use quorate_e2e::fault::{DiskFault, Tracer};
 use quorate_e2e::{BOUND, Cluster, Options, http_get};
 
 use crate::faults::{CLIENTS, SOME, loaded, three, verify};
@@ -41,6 +41,7 @@ async fn a_rolling_restart_fails_no_request() {
 /// Tests that a leader with a slow disk is replaced under load. The leader's disk does 20 writes per second, while the other disks do hundreds.
 /// Another node must become leader within ten seconds, and the slow node must not become leader again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_ten_seconds() {
     let cluster = three(quorate_e2e::Network::Loopback);
     let (load, leader) = loaded(&cluster).await;
@@ -51,7 +52,7 @@ async fn a_leader_whose_disk_does_twenty_writes_in_a_second_is_replaced_within_t
     let latency = before * u32::try_from(CLIENTS).expect("a few") / u32::try_from(SOME).expect("some");
     let delay = Duration::from_millis(50).max(4 * own).max(latency);
     let slow = DiskFault::SyncDelay(delay);
-    let Some(tracer) = permitted(Tracer::attach(cluster.pid(leader).expect("it runs"), slow)) else { return };
+    let tracer = Tracer::attach(cluster.pid(leader).expect("it runs"), slow).expect("strace attaches");
     // The time limit for the change of leader grows on a machine that is slow even without a fault.
     let bound = Duration::from_secs(10).max(200 * delay).max(5 * before);
     let syncs = || metric(&cluster, leader, "quorate_fsync_seconds_count");

@@ -2,7 +2,7 @@
 //! restarted, and then the leadership moves once more. The other nodes must continue to serve clients.
 //!
 //! By default the state has 8 MiB and the link carries 5 Mbit/s. This command uses a larger state and 10 Mbit/s, and takes
-//! about ten minutes: `E2E_STATE_MB=500 cargo test --release -p quorate-e2e --test it slow_link -- --nocapture`.
+//! about ten minutes: `E2E_STATE_MB=500 cargo test --release -p quorate-e2e --test it slow_link -- --ignored --nocapture`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,6 +31,7 @@ const MAKERS: usize = 8;
 const SHORT_MIB: u64 = 8;
 
 #[test]
+#[ignore = "needs network namespaces and iproute2"]
 fn a_new_node_gets_a_large_state_over_a_narrow_link_once_although_its_leaders_go() {
     alone(
         "slow_link::a_new_node_gets_a_large_state_over_a_narrow_link_once_although_its_leaders_go",

@@ -18,12 +18,13 @@ const STEPS: u64 = 30;
 const STEP_MS: u64 = 100;
 
 #[test]
+#[ignore = "needs node and XState"]
 fn random_machines_and_events_lead_to_the_same_states_as_in_xstate() {
     let modules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/xstate/node_modules");
-    if !modules.join("xstate").exists() {
-        let missing = "XState is not installed: npm install --prefix target/xstate xstate@5";
-        return writeln!(std::io::stderr(), "\nskipped: {missing}").unwrap();
-    }
+    assert!(
+        modules.join("xstate").exists(),
+        "XState is missing: npm install --prefix target/xstate xstate@5"
+    );
     let mut lines = String::new();
     for seed in 1..=SEQUENCES {
         let mut random = Random::new(seed);

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -116,12 +115,11 @@ async fn the_page_lists_every_metric_and_alert_and_these_name_only_existing_metr
 
 /// Prometheus reads the rules, each alert fires in an unhealthy cluster, and none in a healthy one.
 #[test]
+#[ignore = "needs promtool"]
 fn every_alert_fires_when_it_should() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let mut promtool = Command::new("promtool");
-    match promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(folder).output() {
-        Ok(output) => assert!(output.status.success(), "{output:?}"),
-        // Report the skipped test to CI, which counts "skipped" lines. Write to stderr directly, because the test harness captures `println!`.
-        Err(error) => writeln!(std::io::stderr(), "\nskipped: promtool does not run: {error}").unwrap(),
-    }
+    let output = promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(folder).output();
+    let output = output.expect("promtool runs");
+    assert!(output.status.success(), "{output:?}");
 }

@@ -28,6 +28,30 @@ fn damage(folder: &Path, wanted: &[u8]) -> usize {
     struck
 }
 
+/// Flips a bit in the last piece of each snapshot in a data directory.
+///
+/// Searching the file for a command would not work: a piece header can split the command, and whether it does depends on the order in which
+/// concurrent proposals were applied.
+fn damage_snapshots(data_dir: &Path) {
+    let files = std::fs::read_dir(data_dir.join("snapshot")).expect("the folder is there");
+    let snapshots: Vec<_> = files
+        .map(|entry| entry.expect("it can be listed").path())
+        .filter(|path| path.extension().is_some_and(|kind| kind == "taken" || kind == "received"))
+        .collect();
+    assert!(!snapshots.is_empty(), "a node with a compacted log has a snapshot");
+    for path in snapshots {
+        let mut bytes = std::fs::read(&path).expect("it is a file");
+        *bytes.last_mut().expect("it is not empty") ^= 1;
+        std::fs::write(&path, bytes).expect("it can be written");
+    }
+}
+
+async fn repaired(node: &Node<Words>) {
+    bounded(node.wait(|status| status.damaged_entries == 0 && !status.state_lost))
+        .await
+        .expect("the node runs");
+}
+
 async fn words(node: &Node<Words>) -> Vec<String> {
     bounded(node.read(|words| words.0.clone())).await.expect("a quorum runs")
 }
@@ -47,15 +71,15 @@ async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
     }
     for id in 1..=3 {
         let word = format!("word {} ", 3 + 7 * id);
-        assert_eq!(damage(&cluster.folder(id).join("wal"), word.as_bytes()), 1, "{word}");
+        // A proposal that was retried after an election is in the log twice.
+        assert!(damage(&cluster.folder(id).join("wal"), word.as_bytes()) > 0, "{word}");
     }
     let nodes = cluster.start_all().await;
     propose(&nodes[0], 30, 1).await;
     for node in &nodes {
         let after = words(node).await;
         assert_eq!(after[..30], told);
-        let status = node.status();
-        assert_eq!((status.damaged_entries, status.state_lost), (0, false), "{status:?}");
+        repaired(node).await;
     }
     for node in nodes {
         bounded(node.stop()).await;
@@ -74,14 +98,18 @@ async fn a_snapshot_that_a_disk_has_lost_comes_back_from_the_others() {
         proposed += 200;
         assert!(proposed < 20_000, "the log is never compacted");
     }
-    bounded(nodes.remove(2).stop()).await;
-    assert!(damage(&cluster.folder(3).join("snapshot"), b"word 3 ") > 0, "the state holds its first words");
+    for node in nodes.drain(..) {
+        bounded(node.stop_at_once()).await;
+    }
+    damage_snapshots(&cluster.folder(3));
+    // The node starts first, so that no peer can repair it before the test has seen the damage.
     let mended = cluster.start(3).await;
+    bounded(mended.wait(|status| status.state_lost)).await.expect("the node runs");
+    nodes.extend([cluster.start(1).await, cluster.start(2).await]);
     propose(&nodes[0], proposed, 10).await;
     bounded(mended.ready()).await.expect("the node runs");
     assert_eq!(words(&mended).await, words(&nodes[0]).await);
-    let status = mended.status();
-    assert_eq!((status.damaged_entries, status.state_lost), (0, false), "{status:?}");
+    repaired(&mended).await;
     for node in nodes.into_iter().chain([mended]) {
         bounded(node.stop()).await;
     }

@@ -8,7 +8,7 @@ mod process;
 
 use std::fmt::Write as _;
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +20,7 @@ use quorate_server::ServerConfig;
 use quorate_tls::Holder;
 use quorate_tls::issue::Authority;
 use serde::Serialize;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
 use crate::args::DevArgs;
@@ -38,7 +39,9 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while `dev` waits for nodes to start or to exit.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 /// How long to wait for the nodes of an earlier, killed `quorate dev` to exit.
-const OLD_NODES_WAIT: Duration = Duration::from_secs(2);
+const OLD_NODES_WAIT: Duration = Duration::from_secs(10);
+/// The listen backlog of the console.
+const PAGE_BACKLOG: u32 = 128;
 /// The token of every `dev` cluster. The cluster id is computed from the token and the node ids.
 const TOKEN: &str = "quorate-dev";
 /// The environment variable that sets the log level of the nodes.
@@ -56,7 +59,9 @@ struct Cluster {
     /// How to connect to the nodes.
     client: ClientConfig,
     /// The listener of the web console. `None` with `--tls`: then only the nodes themselves serve the console.
-    page: Option<tokio::net::TcpListener>,
+    page: Option<TcpListener>,
+    /// Sockets that are bound to the ports of the nodes but do not listen.
+    _reserved: Vec<TcpSocket>,
     /// The file lock that prevents another `quorate dev` from using the data folder.
     _lock: File,
 }
@@ -154,8 +159,10 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
     for (id, api, peer) in &bound {
         members.push((*id, [address(api)?, address(peer)?]));
     }
-    // Release the reserved ports, so that the node processes can bind them.
-    drop(bound);
+    // On Linux a node can listen on a port that is still bound here, so the system never gives that port to another program while the node starts or
+    // is down. Other systems need the ports released.
+    let reserved = bound.into_iter().flat_map(|(_, api, peer)| [api, peer]);
+    let reserved = reserved.filter(|_| cfg!(target_os = "linux")).collect();
     let scheme = if arguments.tls { "https" } else { "http" };
     let console = match &page {
         Some(page) => format!("http://{}", address(page)?),
@@ -177,8 +184,8 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
         let data_dir = node_dir(&arguments.data_dir, *id);
         nodes.push(DevNode::start(*id, addresses.clone(), data_dir, settings, help.clone())?);
     }
-    let page = page.map(to_tokio).transpose()?;
-    Ok(Cluster { nodes: Arc::new(nodes), console, client, page, _lock: lock })
+    let page = page.map(|page| page.listen(PAGE_BACKLOG)).transpose().map_err(|error| of_socket(&error))?;
+    Ok(Cluster { nodes: Arc::new(nodes), console, client, page, _reserved: reserved, _lock: lock })
 }
 
 /// Locks the folder. The system releases the lock when this program ends, however it ends.
@@ -259,9 +266,14 @@ fn port(base: u16, id: u64, offset: u16) -> Result<u16, Failure> {
         .map_err(|_| Failure::usage(format!("--api-port {base} leaves no ports for {id} nodes")))
 }
 
-fn bind(base: u16, id: u64, offset: u16) -> Result<TcpListener, Failure> {
+fn bind(base: u16, id: u64, offset: u16) -> Result<TcpSocket, Failure> {
     let port = port(base, id, offset)?;
-    TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
+    let bound = TcpSocket::new_v4().and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind(SocketAddr::from(([127, 0, 0, 1], port)))?;
+        Ok(socket)
+    });
+    bound.map_err(|error| {
         let what = format!("cannot listen on 127.0.0.1:{port}: {error}");
         Failure::new(Exit::Error, what).hint(
             "another program uses this port, perhaps another `quorate dev`; stop it, or choose other ports with --api-port",
@@ -269,13 +281,8 @@ fn bind(base: u16, id: u64, offset: u16) -> Result<TcpListener, Failure> {
     })
 }
 
-fn address(listener: &TcpListener) -> Result<String, Failure> {
-    listener.local_addr().map(|address| address.to_string()).map_err(|error| of_socket(&error))
-}
-
-fn to_tokio(listener: TcpListener) -> Result<tokio::net::TcpListener, Failure> {
-    let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
-    listener.map_err(|error| of_socket(&error))
+fn address(socket: &TcpSocket) -> Result<String, Failure> {
+    socket.local_addr().map(|address| address.to_string()).map_err(|error| of_socket(&error))
 }
 
 fn of_socket(error: &std::io::Error) -> Failure {

@@ -63,6 +63,24 @@ fn the_page_kills_and_starts_nodes_and_passes_requests_to_one_that_runs() {
     dev.run(&["--timeout", "1m", "propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
 }
 
+/// Regression test: the system could give the port of a node that was starting or down to another socket. The node then could not start.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_ports_of_a_killed_node_stay_reserved() {
+    let dir = tempfile::tempdir().expect("a directory");
+    // Nothing connects to the peer port of a single node, so no closed connection can still hold that port.
+    let dev = Dev::start(1, dir.path());
+    let status = dev.run(&["cluster", "status", "-o", "json"]).json();
+    let peer = status["members"][0]["peer"].as_str().expect("an address");
+    let page = dev.console.strip_prefix("http://").expect("an address");
+    let headers = format!("Host: {page}\r\n{JSON}");
+    assert_eq!(ask(page, "POST", "/dev/nodes/1/kill", &headers).0, 200);
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    let taken = socket.bind(peer.parse().expect("an address")).expect_err("the port is reserved");
+    assert_eq!(taken.kind(), std::io::ErrorKind::AddrInUse);
+    assert!(TcpStream::connect(peer).is_err(), "nothing listens on it");
+}
+
 /// Regression test: a web page of another origin could kill nodes. The content type `text/plain; application/json` needs no CORS preflight.
 #[test]
 fn other_pages_cannot_kill_nodes() {

@@ -44,9 +44,16 @@ fn build() -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let profile = own.parent().and_then(Path::parent).context("a folder of the profile")?;
     let mut command = Command::new(env!("CARGO"));
-    command.args(["build", "--quiet", "--package", "quorate-cli", "--target-dir"]);
+    // Select the features that `cargo test --workspace` selects, so that its binary is up to date. `--examples` adds those of dev-dependencies.
+    command.args(["build", "--quiet", "--workspace", "--bin", "quorate", "--examples", "--target-dir"]);
     command.arg(profile.parent().context("a target folder")?);
     command.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
+    // Cargo sets these variables for the test. Build scripts watch them (that of `ring` does), and would run again if they were inherited.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
     let status = command.current_dir(env!("CARGO_MANIFEST_DIR")).status().context("running cargo")?;
     ensure!(status.success(), "the binary quorate does not build");
     Ok(profile.join("quorate"))

@@ -135,11 +135,16 @@ pub(crate) async fn causes_no_delay(cluster: Cluster, slow: impl FnOnce(&Cluster
     let load = Load::start_at(&endpoints, CLIENTS);
     let before = load.progress(MANY).await;
     let heal = slow(&cluster, leader, follower);
-    let during = load.progress(MANY).await;
-    println!("{MANY} acknowledgements took {before:?}, with the slow follower {during:?}");
-    // Scale the time limit with the duration measured before the fault, so that the test passes on a slow or busy machine.
+    // Scale the time limit with the duration measured before the fault, and repeat a measurement that other load on the host may have spoilt.
     let held_up = HELD_UP.max(4 * before);
-    assert!(during < held_up, "{MANY} acknowledgements took {during:?}, before that {before:?}");
+    for attempt in 1.. {
+        let during = load.progress(MANY).await;
+        println!("{MANY} acknowledgements took {before:?}, with the slow follower {during:?}");
+        if during < held_up {
+            break;
+        }
+        assert!(attempt < 3, "{MANY} acknowledgements took {during:?}, before that {before:?}");
+    }
     heal(&cluster);
     verify(&cluster, load).await;
 }

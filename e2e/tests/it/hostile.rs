@@ -11,6 +11,17 @@ use quorate_transport::Frame;
 use crate::attacker::{Chance, Hostile, processor_ticks, setting, stolen};
 use crate::load::Load;
 
+/// The sum of the peak resident memory of the first two nodes, in MiB.
+#[cfg(target_os = "linux")]
+fn peak_memory_mib(cluster: &Cluster) -> u64 {
+    let peak_kib = |node| {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(node).ok()?)).ok()?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+        line.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    (0..2).map(|node| peak_kib(node).expect("the kernel reports it")).sum::<u64>() / 1024
+}
+
 /// Regression test: one hostile message could stop every node, or make elections impossible for ever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn no_message_of_a_hostile_member_stops_the_servers() {
@@ -25,20 +36,23 @@ async fn no_message_of_a_hostile_member_stops_the_servers() {
         let metric = |name| cluster.metric(place, name).expect("the node answers");
         (metric("quorate_term"), metric("quorate_last_index"))
     };
-    let end = Instant::now() + Duration::from_secs(seconds);
-    let sent = hostile.speak(look, &mut Chance(seed), end).await;
+    #[cfg(target_os = "linux")]
+    let before_mib = peak_memory_mib(&cluster);
+    let refused = |node| cluster.metric(node, "quorate_peer_messages_refused_total").expect("it runs");
+    let (begin, duration) = (Instant::now(), Duration::from_secs(seconds));
+    let (mut chance, mut sent) = (Chance(seed), 0);
+    while begin.elapsed() < duration || (0..2).any(|node| refused(node) == 0) {
+        assert!(begin.elapsed() < duration + BOUND, "invalid messages are not counted");
+        sent += hostile.speak(look, &mut chance, Instant::now() + Duration::from_millis(500)).await;
+    }
     hostile.end().await;
     let served = load.progress(1).await;
     println!(
         "seed {seed}: {sent} messages in {seconds} s; served {served:?} after the hostile member was cut off"
     );
-    for node in 0..2 {
-        assert!(
-            cluster.metric(node, "quorate_peer_messages_refused_total").expect("it runs") > 0,
-            "node {}",
-            node + 1
-        );
-    }
+    // The limit allows for the frames that two nodes buffer for the attacker's four connections (docs/limits.md).
+    #[cfg(target_os = "linux")]
+    assert!(peak_memory_mib(&cluster) < before_mib + 512, "a peer can make a node hold too much memory");
     load.progress(100).await;
     // The cluster cannot distinguish the attacker from the node whose identity it stole, so the operator removes that node.
     cluster.remove(2).expect("two of three nodes are a quorum");

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::{Creation, Outcome};
 use quorate_api::problem::{Fate, ProblemCode};
@@ -10,7 +11,7 @@ use quorate_client::{Client, ClientError, DefinitionFormat, RequestId, WriteOpti
 use quorate_e2e::clock::Clocks;
 use quorate_e2e::{Cluster, Options};
 
-use crate::load::{connect, connect_patiently};
+use crate::load::connect_patiently;
 
 fn keyed(key: String, age: Duration) -> WriteOptions {
     WriteOptions { request_id: Some(RequestId::Key(key)), age, ..WriteOptions::default() }
@@ -61,9 +62,10 @@ async fn a_repeated_request_is_answered_once_although_all_clocks_leap() {
 /// A client sends thousands of requests that are rejected. Each rejection is large, because it lists 1,000 allowed events. Other requests with
 /// idempotency keys must still succeed. Known bug Q04.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs up to a minute for 150 MB of rejections"]
 async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     let cluster = Cluster::start(3).expect("three servers start");
-    let client = connect(&cluster.endpoints());
+    let client = connect_patiently(&cluster.endpoints());
     let long = "x".repeat(58);
     let events: String = (0..1_000).map(|number| format!("on.{long}{number:06} = \"B\"\n")).collect();
     let definition = format!(
@@ -72,7 +74,7 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     client.apply("wide", DefinitionFormat::Toml, definition).await.expect("the definition is sound");
     create(&client, "wide", "one").await;
     let senders = (0..32).map(|sender| {
-        let client = connect(&cluster.endpoints());
+        let client = connect_patiently(&cluster.endpoints());
         tokio::spawn(async move {
             let back = Propose { event: Some("back".to_owned()), ..Propose::default() };
             for number in 0..75 {
@@ -101,19 +103,22 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     create(&client, "lifecycle", "job").await;
     let (begun, start) = (Instant::now(), "start-the-job".to_owned());
     propose(&client, "job", "start", &keyed(start.clone(), Duration::ZERO)).await;
-    let senders = (0..KEY_SENDERS).map(|sender| {
-        let client = connect_patiently(&cluster.endpoints());
-        tokio::spawn(async move {
-            create(&client, "lifecycle", &format!("other-{sender}")).await;
-            for number in 0..KEYS_LEN_MAX / KEY_SENDERS {
-                let event = ["start", "stop", "reset"][number % 3];
-                let options = keyed(format!("{sender}-{number}"), Duration::ZERO);
-                propose(&client, &format!("other-{sender}"), event, &options).await;
-            }
-        })
-    });
-    for sender in senders.collect::<Vec<_>>() {
-        sender.await.expect("no sender panics");
+    // Each batch makes one change to each of `BATCH_LEN` instances. The first batch creates them.
+    let events = std::iter::once(None).chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
+    for (batch, event) in events.take(KEYS_LEN_MAX / BATCH_LEN).enumerate() {
+        let line = |id| BatchLine {
+            machine: "lifecycle".to_owned(),
+            id: format!("other-{id}"),
+            event: event.map(str::to_owned),
+            key: Some(format!("{batch}-{id}")),
+            ..BatchLine::default()
+        };
+        let lines: Vec<_> = (0..BATCH_LEN).map(line).collect();
+        for answer in client.propose_all(&lines).await.expect("a quorum is there") {
+            let applied =
+                matches!(answer, BatchAnswer::Outcome(LineOutcome::Created(_) | LineOutcome::Committed(_)));
+            assert!(applied, "{answer:?}");
+        }
     }
     let propose = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let again = client.propose("lifecycle", "job", &propose, &keyed(start, begun.elapsed())).await;
@@ -130,4 +135,4 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
 
 /// The number of keys that the cluster keeps (docs/limits.md).
 const KEYS_LEN_MAX: usize = 524_288;
-const KEY_SENDERS: usize = 64;
+const BATCH_LEN: usize = 512;

@@ -77,14 +77,17 @@ impl Load {
         Load { stop, tally, recorder, clients, readers }
     }
 
-    /// Waits until `more` further proposals are acknowledged, and returns the time that this took.
+    /// Waits until `more` further proposals are acknowledged, and returns the time that this took. Panics if none is for [`BOUND`].
     pub(crate) async fn progress(&self, more: usize) -> Duration {
         let acknowledged = || self.tally.count.load(Ordering::Relaxed);
         let (begin, target) = (Instant::now(), acknowledged() + more);
+        let (mut count, mut counted_at) = (0, begin);
         while acknowledged() < target {
-            let count = acknowledged();
+            if acknowledged() > count {
+                (count, counted_at) = (acknowledged(), Instant::now());
+            }
             assert!(
-                begin.elapsed() < BOUND,
+                counted_at.elapsed() < BOUND,
                 "{} of {more} more acknowledgements are missing",
                 target - count
             );

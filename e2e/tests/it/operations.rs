@@ -10,7 +10,7 @@ use crate::faults::{CLIENTS, SOME, loaded, three, verify};
 use crate::random::setting;
 
 /// Small log files and early snapshots, so that the log is compacted soon.
-const SMALL: &str = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\nsnapshot_log_bytes_min = \"256KiB\"\n";
+const SMALL: &str = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\nsnapshot_log_bytes_min = \"64KiB\"\n";
 
 /// All nodes are restarted one after the other with SIGTERM, under load, as for an upgrade. `E2E_LONG=N` repeats that N times. No request fails
 /// after the retries of the client, because a leader hands over before it stops.
@@ -80,11 +80,12 @@ async fn a_node_joins_behind_a_cut_log_and_one_that_is_removed_says_so() {
     let options = Options { settings: SMALL, ..Options::default() };
     let mut cluster = Cluster::start_with(options).expect("three servers start");
     let (load, leader) = loaded(&cluster).await;
-    let begin = Instant::now();
+    let mut proposals = 0;
     // Waits until all three nodes have compacted their logs, because any of them may lead when the fourth node joins.
     while (0..3).any(|node| metric(&cluster, node, "quorate_log_base_index") == 0) {
-        assert!(begin.elapsed() < BOUND, "the logs are never cut");
+        assert!(proposals < 50_000, "the logs are never cut");
         load.progress(SOME).await;
+        proposals += SOME;
     }
     let fourth = cluster.join((leader + 1) % 3).expect("a fourth process joins");
     // The new node may install more than one snapshot, if the leader compacts its log again in the meantime.

@@ -1,7 +1,9 @@
 //! Tests a job queue. Workers take the oldest job. If a worker dies, its job times out and returns to the queue. Each job is finished exactly once,
 //! although it may start twice.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use quorate_api::history::HistoryKind;
 use quorate_api::instance::CreateInstance;
@@ -9,7 +11,7 @@ use quorate_api::outcome::{Creation, Outcome};
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::{Take, TakeOutcome, Taken};
 use quorate_client::{Client, DefinitionFormat, RequestId, WriteOptions};
-use quorate_e2e::{Cluster, data};
+use quorate_e2e::{BOUND, Cluster, data};
 
 use crate::load::connect_patiently;
 
@@ -42,19 +44,21 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
     let client = connect_patiently(&cluster.endpoints());
     let definition = std::fs::read_to_string(data("job.toml")).expect("it is there");
     client.apply("job", DefinitionFormat::Toml, definition).await.expect("the definition is sound");
-    let workers = (0..3).map(|worker| {
+    let (finished, has_died) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let workers = (0..3).map(|_| {
         let client = connect_patiently(&cluster.endpoints());
+        let (finished, has_died) = (Arc::clone(&finished), Arc::clone(&has_died));
         tokio::spawn(async move {
-            let mut finished = 0;
-            // If a worker dies, its job returns to the queue after two seconds.
-            while let Some(taken) = take(&client, Duration::from_secs(6)).await {
-                if worker == 0 && finished == 3 {
-                    // Simulates a worker that dies after it has taken a job.
-                    return finished;
+            let begin = Instant::now();
+            while finished.load(Ordering::Relaxed) < JOBS {
+                assert!(begin.elapsed() < BOUND, "only {finished:?} jobs are finished");
+                let Some(taken) = take(&client, Duration::from_secs(1)).await else { continue };
+                if finished.load(Ordering::Relaxed) >= 3 && !has_died.swap(true, Ordering::Relaxed) {
+                    // One worker dies after it has taken a job. The job returns to the queue after two seconds.
+                    return;
                 }
-                finished += usize::from(finish(&client, &taken).await);
+                finished.fetch_add(usize::from(finish(&client, &taken).await), Ordering::Relaxed);
             }
-            finished
         })
     });
     let workers: Vec<_> = workers.collect();
@@ -69,11 +73,10 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
             cluster.kill(leader).and_then(|()| cluster.run(leader)).expect("it starts again");
         }
     }
-    let mut finished = 0;
     for worker in workers {
-        finished += worker.await.expect("no worker panics");
+        worker.await.expect("no worker panics");
     }
-    assert_eq!(finished, JOBS);
+    assert_eq!(finished.load(Ordering::Relaxed), JOBS);
     let mut leases_lost = 0;
     for number in 0..JOBS {
         let page = client.history("job", &format!("{number:03}"), None, None).await.expect("it is there");

@@ -81,7 +81,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         nodes.push(builder.start(Locks::default()).await?);
     }
     for (node, command) in
-        [(0, "lock printer alice 1000"), (1, "lock printer bob 1000"), (2, "lock printer alice 1000")]
+        [(0, "lock printer alice 60000"), (1, "lock printer bob 1000"), (2, "lock printer alice 1000")]
     {
         println!("{command}: {}", nodes[node].propose(command.into()).await?);
     }

@@ -1,7 +1,6 @@
 //! Checks that documents match the code: the files and functions that they name exist, format documents have the hash of the
 //! code that they describe, decision records have a number and a status.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 

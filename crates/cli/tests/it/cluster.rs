@@ -10,6 +10,9 @@ use crate::cli::{Run, program};
 /// The timeout of every wait. It is long, because its only purpose is to end a test that hangs.
 pub(crate) const BOUND: Duration = Duration::from_secs(180);
 
+/// The timeout of commands that must succeed. The default can expire on a busy machine.
+pub(crate) const COMMAND_TIMEOUT: &str = "1m";
+
 /// A running `quorate dev`. Killed when dropped.
 pub(crate) struct Dev {
     child: Child,
@@ -75,7 +78,7 @@ impl Dev {
     /// The command that runs `quorate` with `arguments` against this cluster.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = program(arguments);
-        command.env("QUORATE_ENDPOINTS", &self.endpoints);
+        command.env("QUORATE_ENDPOINTS", &self.endpoints).env("QUORATE_TIMEOUT", COMMAND_TIMEOUT);
         command
     }
 

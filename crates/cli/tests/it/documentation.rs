@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cli::{Run, quorate};
-use crate::cluster::Dev;
+use crate::cluster::{COMMAND_TIMEOUT, Dev};
 use crate::recover::Server;
 
 /// A command in the documentation, and the output that the documentation shows for it.
@@ -65,7 +65,8 @@ fn examples(name: &str, dir: &Path) -> Vec<Example> {
 /// The output without values that differ from run to run: times, hashes, entry ids, rates, and the widths of columns.
 fn masked(text: &str) -> String {
     let mut lines = Vec::new();
-    for line in text.lines().filter(|line| !line.is_empty()) {
+    // A command prints `waiting:` whenever an answer takes more than a second.
+    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with("waiting: ")) {
         let words = line.split_whitespace().map(|word| {
             let bare = word.trim_end_matches([',', ':', '.']);
             let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -113,6 +114,7 @@ fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
             .env_clear()
             .env("PATH", format!("{folder}:/usr/bin:/bin"))
             .env("QUORATE_ENDPOINTS", endpoints)
+            .env("QUORATE_TIMEOUT", COMMAND_TIMEOUT)
             .current_dir(dir)
             .output()
             .expect("a shell runs");

@@ -166,10 +166,17 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
     run.check(6, &words);
     server.run(&["--timeout", "3s", "get", "lifecycle/a"]).check(6, &["err:no quorum answered in time"]);
     // Regression test: changes of the cluster that no leader had accepted were reported with the outcome "unknown".
-    for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
-        let run = server.run(&[&["--timeout", "1s", "cluster"], change].concat());
-        run.check(6, &["err:no leader is known: nothing was changed"]);
-    }
+    // The node answers shortly before the timeout. A long timeout leaves that answer time to arrive on a busy machine.
+    let endpoint = server.address();
+    std::thread::scope(|scope| {
+        for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
+            scope.spawn(move || {
+                let run =
+                    quorate(&[&["--endpoint", endpoint, "--timeout", "10s", "cluster"], change].concat());
+                run.check(6, &["err:no leader is known: nothing was changed"]);
+            });
+        }
+    });
     let words = [
         "out:1. there is no leader, and only 1 of 3 voters can be reached",
         "out:docs/lost-quorum.md",
@@ -318,7 +325,9 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let lost = LostAnswer::start(&member);
     let data = dir.path().join("joined").to_string_lossy().into_owned();
     let listens = ["--data-dir", &data, "--listen-api", "127.0.0.1:0", "--listen-peer"];
-    let joins = [&["server", "--join", &lost.address], &listens[..], &["127.0.0.1:0"]].concat();
+    // No other test uses this loopback address, so the peer port stays free while the node is down.
+    let any_port = if TcpListener::bind("127.78.0.1:0").is_ok() { "127.78.0.1:0" } else { "127.0.0.1:0" };
+    let joins = [&["server", "--join", &lost.address], &listens[..], &[any_port]].concat();
     drop(server_says(&joins, "it is unknown whether the cluster has added this node"));
     let last_word = |told: &[String]| {
         let word = |of: &str| told.last().and_then(|line| line.split(of).nth(1)).map(str::to_owned);

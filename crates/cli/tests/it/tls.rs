@@ -31,7 +31,7 @@ fn a_node_with_certificates_answers_only_clients_that_show_a_valid_one() {
     quorate(&["server", "--id", "2", "--data-dir", &data, "--certs", &own])
         .check(2, &["err:is for node 1, and this is node 2"]);
 
-    let waits_briefly = "timeouts.header=300ms";
+    let waits_briefly = "timeouts.header=3s";
     let server = Server::start(&["--data-dir", &data, "--certs", &own, "--set", waits_briefly]);
     server.until(|line| line.contains("every client certificate can do everything"));
     let with = |folder: &str| server.run(&["--certs", folder, "create", "lifecycle/a"]);

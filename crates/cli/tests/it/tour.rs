@@ -56,9 +56,19 @@ fn the_tour() {
     run(&["history", "lifecycle/job-1"])
         .check(0, &["out:created", "out:rejected: no_transition", r#"out:{"by":"ann"}"#]);
 
-    run(&["cluster", "transfer", "2"]).check(0, &["out:n2", "out:leader"]);
+    // On a busy machine a transfer can time out.
+    let transfer = |arguments: &[&str]| {
+        let begin = Instant::now();
+        loop {
+            let moved = run(&[&["cluster", "transfer"], arguments].concat());
+            if moved.code == 0 || begin.elapsed() > BOUND {
+                return moved;
+            }
+        }
+    };
+    transfer(&["2"]).check(0, &["out:n2", "out:leader"]);
     run(&["cluster", "transfer", "9"]).check(3, &["err:not a voter", "err:`quorate cluster status`"]);
-    let moved = run(&["cluster", "transfer", "3", "-o", "json"]);
+    let moved = transfer(&["3", "-o", "json"]);
     assert_eq!(moved.check(0, &[]).json(), json!({ "leader": 3 }), "{moved:#?}");
 
     run(&["get", "lifecycle/job-2"]).check(5, &["err:job-2"]);
@@ -70,6 +80,7 @@ fn the_tour() {
     run(&["machine", "lifecycle"]).check(0, &["out:start", "out:Running", "out:version 1"]);
     run(&["machine", "lifecycle", "--version", "7"]).check(5, &[]);
 
+    dev.settle();
     let status = run(&["cluster", "status", "-o", "json"]);
     let members = status.check(0, &[]).json()["members"].as_array().map(Vec::len);
     assert_eq!(members, Some(3), "{status:#?}");

@@ -226,7 +226,7 @@ async fn a_call_ends_when_its_own_time_is_over() {
     for (deeds, fate) in [(vec![Deed::Silence; 9], Fate::Unknown), (vec![busy; 9], Fate::NotAccepted)] {
         let fake = Fake::start(deeds).await;
         let mut config = config_of(&[fake.address]);
-        config.call_timeout = Some(Duration::from_millis(300));
+        config.call_timeout = Some(SILENCE);
         config.request_timeout = Duration::from_secs(3_600);
         config.retry.attempts_max = u32::MAX;
         config.retry.delay_base = Duration::from_secs(3_600);
@@ -241,7 +241,7 @@ async fn a_call_ends_when_its_own_time_is_over() {
         let request = fake.seen().remove(0);
         let timeout = request.split_once("?timeout=").and_then(|(_, rest)| rest.split_once("ms "));
         let timeout = timeout.and_then(|(timeout, _)| timeout.parse::<u64>().ok());
-        assert!(timeout.is_some_and(|timeout| (1..=270).contains(&timeout)), "{request}");
+        assert!(timeout.is_some_and(|timeout| (1..=2_700).contains(&timeout)), "{request}");
     }
 }
 

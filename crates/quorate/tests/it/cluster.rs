@@ -65,9 +65,10 @@ impl Cluster {
         let address = |listener: &TcpListener| listener.local_addr().expect("bound").to_string();
         let members = (1..).zip(listeners.iter().map(address)).collect();
         let dir = tempfile::tempdir().expect("a temporary folder");
-        // Use small log segments, because each node preallocates one at its start. Keep the default timeouts: shorter ones
-        // would cause elections on a busy machine.
-        let config = Config { segment_bytes: 4 << 20, ..Config::default() };
+        // Use small log segments, because each node preallocates one at its start. On a busy machine, a shorter election
+        // timeout would cause elections, and the default timeouts of requests would expire.
+        let (proposal_timeout, read_timeout) = (Duration::from_secs(60), Duration::from_secs(30));
+        let config = Config { segment_bytes: 4 << 20, proposal_timeout, read_timeout, ..Config::default() };
         Cluster { host, dir, members, listeners: listeners.into_iter().map(Some).collect(), config }
     }
 

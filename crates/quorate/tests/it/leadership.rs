@@ -51,11 +51,13 @@ async fn a_leader_that_is_stopped_leaves_a_leader_behind() {
     cluster.config.election_timeout = Duration::from_secs(4);
     let mut nodes = cluster.start_all().await;
     let old = nodes.remove(leader(&nodes).await);
-    let term = old.status().term;
+    let led = bounded(old.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
     bounded(old.stop()).await;
-    let next = nodes.iter().find(|node| node.status().role == Role::Leader);
+    // Ask the stopped node: its last status cannot show an election that happened after it was gone.
+    let last = old.status();
+    let next = nodes.iter().find(|node| node.status().node == last.leader);
     let next = next.expect("another node leads when the old leader has stopped");
-    assert_eq!(next.status().term, term + 1, "one election, won at once");
+    assert_eq!(last.term, led.term + 1, "one election, won at once");
     assert_eq!(bounded(next.propose("served".into())).await, Ok(1));
 }
 

@@ -1,10 +1,12 @@
 //! Tests of lease-based reads, with real nodes and real clocks.
 
+use std::time::Instant;
+
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use quorate::{Node, Reads};
 
-use crate::cluster::{Cluster, Words, bounded, leader};
+use crate::cluster::{BOUND, Cluster, Words, bounded};
 
 /// Reads the counter `name` from the Prometheus metrics of `node`.
 fn counted(node: &Node<Words>, name: &str) -> u64 {
@@ -22,12 +24,13 @@ async fn reads_on_every_node_are_answered_by_the_lease() {
     let mut cluster = Cluster::new(3);
     cluster.config.reads = Reads::Lease;
     let nodes = cluster.start_all().await;
-    let leader = &nodes[leader(&nodes).await];
-    bounded(leader.wait(|status| status.lease_ms > 0)).await.expect("the node runs");
-    // Repeat until ten reads have used the lease. On a busy machine, late heartbeats can let the lease expire, and a read then asks a quorum instead.
-    let mut written = 0;
-    while counted(leader, "quorate_reads_by_lease") < 10 {
-        written = bounded(leader.propose("word".into())).await.expect("a leader is there");
+    // Repeat until ten reads have used a lease. On a busy machine the leader may change, and late heartbeats can let the lease expire.
+    let (begin, mut written) = (Instant::now(), 0);
+    while nodes.iter().map(|node| counted(node, "quorate_reads_by_lease")).sum::<u64>() < 10
+        || nodes.iter().all(|node| node.status().lease_ms == 0)
+    {
+        assert!(begin.elapsed() < BOUND, "no read uses a lease");
+        written = bounded(nodes[0].propose("word".into())).await.expect("a leader is there");
         for node in &nodes {
             let seen =
                 bounded(node.read(|words: &Words| words.0.len() as u64)).await.expect("a leader is there");

@@ -199,6 +199,7 @@ async fn a_stale_read_answers_alone_and_says_how_old_it_may_be() {
         bounded(nodes[0].propose(format!("{n}"))).await.expect("three nodes are a quorum");
     }
     let leads = leader(&nodes).await;
+    bounded(nodes[leads].read(|_| ())).await.expect("it has applied all by now");
     let seen = bounded(nodes[leads].read_stale(|words| words.0.len())).await.expect("the node runs");
     assert!(seen.value == 3 && seen.applied.index.0 >= 5, "{seen:?}");
     assert!(seen.contact.is_some() && seen.timestamp_ms > 0, "{seen:?}");

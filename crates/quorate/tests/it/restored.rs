@@ -12,10 +12,11 @@ fn copy(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).expect("the folder is there") {
         let entry = entry.expect("it can be read");
         let target = to.join(entry.file_name());
-        if entry.file_type().expect("it has one").is_dir() {
+        if entry.path().is_dir() {
             copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).expect("there is room");
+        } else if let Err(error) = std::fs::copy(entry.path(), target) {
+            // A running node may rename a temporary file at any time.
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
         }
     }
 }

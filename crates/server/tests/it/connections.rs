@@ -48,7 +48,7 @@ async fn open_connections(cluster: &Cluster) -> u64 {
 /// Regression test: if a client did not read its answers, the server kept them in memory forever (Q12).
 #[tokio::test]
 async fn a_client_that_does_not_read_its_answers_is_cut_off() {
-    let cluster = Cluster::one_with(|config| config.timeouts.answer = Duration::from_millis(200)).await;
+    let cluster = Cluster::one_with(|config| config.timeouts.answer = Duration::from_secs(3)).await;
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4_096).unwrap();
     let mut stream = socket.connect(cluster.address()).await.unwrap();
@@ -65,7 +65,7 @@ async fn a_client_that_does_not_read_its_answers_is_cut_off() {
 /// Regression test: an HTTP/2 connection that answers pings but sends no requests stayed open forever (Q12).
 #[tokio::test]
 async fn an_idle_connection_of_http2_ends() {
-    let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_millis(200)).await;
+    let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_secs(3)).await;
     let stream = TokioIo::new(TcpStream::connect(cluster.address()).await.unwrap());
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake::<_, _, Full<Bytes>>(TokioExecutor::new(), stream)

@@ -42,13 +42,15 @@ pub(crate) struct Told {
 /// The time limit of every wait. It only ends a test that hangs.
 pub(crate) const BOUND: Duration = Duration::from_secs(180);
 
-/// Settings for tests. The election timeout is the default one, because nodes may be slow on a busy machine.
+/// Settings for tests. Nodes may be slow on a busy machine, so the election timeout is the default one, and requests get more time.
 pub(crate) fn settings(directory: &Path) -> ServerConfig {
     let mut config = ServerConfig::default();
     config.node.data_dir = directory.to_owned();
     config.listen.api = "127.0.0.1:0".to_owned();
     config.listen.peer = "127.0.0.1:0".to_owned();
     config.replication.segment_bytes = 4 << 20;
+    config.replication.proposal_timeout = Duration::from_secs(60);
+    config.replication.read_timeout = Duration::from_secs(30);
     config
 }
 

@@ -214,7 +214,10 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
 /// A peer that hangs must not delay messages to other peers. For this reason, the link to each peer has its own task and queue. Known bugs R09 and R33.
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
-    let mut one = Node::new(identity(1), config());
+    // The hanging connection must outlast the test, even on a slow machine.
+    let patient =
+        TransportConfig { write_timeout_ms: 600_000, unacknowledged_timeout_ms: 600_000, ..config() };
+    let mut one = Node::new(identity(1), patient);
     let deaf = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let to_deaf = one.link(2, deaf.local_addr().expect("bound").to_string());
     let _stream = answer(&deaf, identity(2)).await;

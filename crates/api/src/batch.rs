@@ -47,6 +47,29 @@ impl BatchLine {
     }
 }
 
+/// One line of a batch response: the fields of `answer`, and the request line to which they belong.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "AnswerFields")]
+pub struct LineResponse {
+    /// The number of the request line, from 1. Blank lines are counted, but get no response.
+    pub line: u64,
+    /// The outcome or the error of that line.
+    #[serde(flatten)]
+    pub answer: BatchAnswer,
+}
+
+/// The last line of a batch response. A response without it was cut, and the lines without a response may have been applied.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BatchEnd {
+    /// Whether the server read the whole request and responded to every line.
+    pub complete: bool,
+    /// The number of [`LineResponse`]s before this line.
+    pub responses: u64,
+    /// Why the batch is not complete. The error and its fate apply to all lines without a response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Problem>,
+}
+
 /// The answer to one line of a batch request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged, try_from = "AnswerFields")]
@@ -69,6 +92,15 @@ pub enum LineOutcome {
     Ignored(Ignored),
     /// The proposal or the creation was rejected.
     Rejected(Rejection),
+}
+
+impl TryFrom<AnswerFields> for LineResponse {
+    type Error = &'static str;
+
+    fn try_from(fields: AnswerFields) -> Result<LineResponse, &'static str> {
+        let line = fields.line.ok_or("the response has no line number")?;
+        Ok(LineResponse { line, answer: fields.try_into()? })
+    }
 }
 
 impl TryFrom<AnswerFields> for BatchAnswer {

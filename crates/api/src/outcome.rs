@@ -24,6 +24,7 @@ pub struct Answer {
 /// Serde's derived code for a tagged enum would first buffer the whole answer.
 #[derive(Deserialize)]
 pub(crate) struct AnswerFields {
+    pub(crate) line: Option<u64>,
     pub(crate) outcome: Option<OutcomeKind>,
     machine: Option<String>,
     id: Option<String>,

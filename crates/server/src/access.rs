@@ -286,6 +286,7 @@ mod tests {
         let lines = [concat!(r#"{"machine":"lifecycle","id":"a","event":"start"}"#, "\n"); 2];
         let told = ask_while_revoked("POST", "/v1/proposals", "application/x-ndjson", &lines).await;
         assert!(told.contains("p0 was revoked") && told.lines().count() == 1, "{told}");
+        assert!(told.starts_with(r#"{"complete":false,"responses":0,"#), "{told}");
     }
 
     /// Regression test: a client with a certificate kept its roles in an open stream after an operator had revoked them.

@@ -1,4 +1,5 @@
-//! `POST /v1/proposals`: the request has one JSON object per line, and the answer has one line for each. Both are streamed at the same time.
+//! `POST /v1/proposals`: the request has one JSON object per line, and the answer has one line for each, and an end line.
+//! Both are streamed at the same time.
 
 use std::io;
 use std::mem::take;
@@ -44,6 +45,8 @@ pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response,
 async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake: Intake) {
     let (mut unread, line_bytes_max) = (BytesMut::new(), app.limits.body_bytes_max);
     let (mut held, mut is_skipping) = (connection.hold(), false);
+    // The number of the line that begins in `unread`.
+    let mut number = 1;
     loop {
         // The timeout applies only within a line: a client may pause between two lines.
         let patience = (!unread.is_empty()).then_some(app.timeouts.body);
@@ -67,38 +70,45 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
             Some(Some(Err(_))) => {
                 let failure =
                     Failure::malformed("the body ended early", "send the lines without an answer again");
-                intake.take([(Err(failure), connection.hold())]).await;
-                return;
+                return intake.finish(Err(failure));
             }
             None => {
                 let what = format!("the rest of a line did not arrive within {:?}", app.timeouts.body);
                 let failure =
                     Failure::new(ProblemCode::TooSlow, what, "send it faster, or raise timeouts.body");
-                intake.take([(Err(failure), connection.hold())]).await;
-                return;
+                return intake.finish(Err(failure));
             }
             Some(None) => true,
         };
         // Search only the new frame: the earlier bytes contain no line break.
         let line_end = unread[before..].iter().rposition(|byte| *byte == b'\n').map(|at| before + at + 1);
         let whole = unread.split_to(if is_last { unread.len() } else { line_end.unwrap_or(0) });
-        let lines = whole[..].split(|byte| *byte == b'\n');
-        let lines: Vec<&[u8]> = lines.filter(|line| !line.trim_ascii().is_empty()).collect();
+        let mut lines = Vec::new();
+        for line in whole.split_inclusive(|byte| *byte == b'\n') {
+            if !line.trim_ascii().is_empty() {
+                lines.push((number, line.strip_suffix(b"\n").unwrap_or(line)));
+            }
+            number += 1;
+        }
         for some in lines.chunks(LINES_TOGETHER_MAX) {
-            let some: Vec<_> = some.iter().map(|line| parse(&connection, line, line_bytes_max)).collect();
+            let some: Vec<_> = some
+                .iter()
+                .map(|(number, line)| (*number, parse(&connection, line, line_bytes_max)))
+                .collect();
             if !intake.take(some).await {
                 return;
             }
         }
         if is_last {
-            return;
+            return intake.finish(Ok(()));
         }
         if unread.len() > line_bytes_max || !held.grow_to(unread.len()) {
             let failure = if unread.len() > line_bytes_max { too_long(line_bytes_max) } else { overloaded() };
-            if !intake.take([(Err(failure), connection.hold())]).await {
+            if !intake.take([(number, (Err(failure), connection.hold()))]).await {
                 return;
             }
             unread.clear();
+            number += 1;
             is_skipping = true;
         }
     }
@@ -140,9 +150,9 @@ async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
             return;
         }
     }
-    if !part.is_empty() {
-        let _ = sender.send(Ok(part.into())).await;
-    }
+    let _ = serde_json::to_writer(&mut part, &answers.end());
+    part.push(b'\n');
+    let _ = sender.send(Ok(part.into())).await;
 }
 
 /// The media type of the requests and the answers.

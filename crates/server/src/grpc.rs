@@ -255,14 +255,17 @@ async fn propose_all(
 
 /// Reads proposals from the gRPC stream and passes them to `intake`. An unreadable message ends the stream with an error.
 async fn take(caller: Caller, mut lines: Streaming<Line>, mut intake: Intake) -> Result<(), Status> {
+    let mut number = 0;
     while let Some(line) = lines.message().await? {
+        number += 1;
         let mut held = caller.connection.hold();
         let has_room = held.grow(line.encoded_len());
         let line = if has_room { line.read() } else { Err(overloaded()) };
-        if !intake.take([(line, held)]).await {
-            break;
+        if !intake.take([(number, (line, held))]).await {
+            return Ok(());
         }
     }
+    intake.finish(Ok(()));
     Ok(())
 }
 
@@ -276,7 +279,8 @@ async fn give(
             return;
         }
     }
-    if let Ok(status) = failure.await {
+    // The status is OK only if every message of the client has a response.
+    if let Some(status) = failure.await.ok().or_else(|| answers.end().error.as_ref().map(status)) {
         let _ = sender.send(Err(status)).await;
     }
 }
@@ -616,10 +620,14 @@ mod tests {
         let answers =
             stub.streaming(Request::new(tokio_stream::iter(lines)), path("ProposeAll"), codec).await;
         let (mut answers, mut events) = (answers.unwrap().into_inner(), events.into_inner());
-        for _ in 0..1_000 {
-            for outcome in ["created", "committed"] {
+        for id in 0..1_000 {
+            for (line, outcome) in [(2 * id + 1, "created"), (2 * id + 2, "committed")] {
                 let answer = answers.message().await.unwrap().unwrap();
-                assert_eq!(answer.outcome.as_deref(), Some(outcome), "{answer:?}");
+                assert_eq!(
+                    (answer.line, answer.outcome.as_deref()),
+                    (Some(line), Some(outcome)),
+                    "{answer:?}"
+                );
             }
         }
         let mut running = 0;
@@ -638,6 +646,40 @@ mod tests {
             1
         );
         server.shutdown().await;
+    }
+
+    /// Regression test: a stream whose input the server had stopped reading ended with the status OK.
+    #[tokio::test]
+    async fn a_stream_of_proposals_that_the_server_cuts_ends_with_an_error() {
+        let guarded = Guarded::start(&["proposer", "operator"].map(|grant| grant.parse().unwrap()), 4).await;
+        let app = App::new(guarded.server.node().clone(), &ServerConfig::default());
+        let connection = Arc::new(Connection::new(Arc::clone(&app.budget), Access::ByCertificate(None)));
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("Bearer p0"))]);
+        let caller = Caller { app, connection, headers, left: None };
+        // An empty message every 100 ms, without end.
+        let (sender, frames) = mpsc::channel::<std::io::Result<&[u8]>>(1);
+        tokio::spawn(async move {
+            while sender.send(Ok(&[0; 5])).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+        let body = axum_core::body::Body::from_stream(tokio_stream::wrappers::ReceiverStream::new(frames));
+        let decoder = tonic::codec::Codec::decoder(&mut ProstCodec::<Outcome, Line>::default());
+        let request = Request::new(tonic::Streaming::new_request(decoder, body, None, None));
+        let mut responses = super::propose_all(caller, request).await.unwrap().into_inner().into_inner();
+        let (status, told) =
+            guarded.ask("DELETE", "/v1/principals/p0", &[("authorization", "Bearer p1")], "").await;
+        assert!(status < 300, "{told}");
+        for line in 1.. {
+            match responses.recv().await.expect("the stream ends with an error") {
+                Ok(response) => assert_eq!(response.line, Some(line)),
+                Err(status) => {
+                    assert_eq!(status.code(), Code::Unauthenticated);
+                    break;
+                }
+            }
+        }
+        guarded.server.shutdown().await;
     }
 
     /// Opens a `Watch` stream as a client with the token `p0`.
@@ -742,9 +784,10 @@ mod tests {
             detail: text(),
             hint: text(),
             fate: text(),
+            line: Some(5),
         };
         for (name, bytes, count) in
-            [("Line", line.encode_to_vec(), 9), ("Outcome", outcome.encode_to_vec(), 15)]
+            [("Line", line.encode_to_vec(), 9), ("Outcome", outcome.encode_to_vec(), 16)]
         {
             let descriptor = POOL.get_message_by_name(&format!("quorate.v1.{name}")).unwrap();
             let read = DynamicMessage::decode(descriptor, bytes.as_slice()).unwrap();

@@ -3,17 +3,19 @@
 //! Lines go to the node as they arrive, so that they share disk writes. Each instance has a queue (a *lane*), in which a line waits for the answer to
 //! the previous line. So the lines of one instance are applied in order, even if the leader changes. If a line gets no outcome, the lines that wait
 //! behind it are refused: otherwise they would overtake its retry.
+//!
+//! Each response has the number of its line. A batch is complete only if the reader calls [`Intake::finish`]; any other end is reported as a cut.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate::{Pending, ProposeError, Proposed};
-use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
+use quorate_api::batch::{BatchAnswer, BatchEnd, BatchLine, LineOutcome, LineResponse};
 use quorate_api::outcome::Rejection;
-use quorate_api::problem::ProblemCode;
+use quorate_api::problem::{Problem, ProblemCode};
 use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply};
 use tokio::sync::mpsc;
 
@@ -33,7 +35,7 @@ pub(crate) struct Intake {
     knows_roles: bool,
     /// Hashes the machine name and the instance id to the key of the instance's queue (`Lane`).
     hasher: RandomState,
-    slots: mpsc::Sender<Slot>,
+    slots: mpsc::Sender<(u64, Slot)>,
     /// The time at which the caller's token and roles were last checked.
     checked: Instant,
 }
@@ -41,12 +43,17 @@ pub(crate) struct Intake {
 /// The output side of a batch request: returns the answers in the order of the request lines.
 pub(crate) struct Answers {
     lanes: Arc<Lanes>,
-    slots: mpsc::Receiver<Slot>,
+    slots: mpsc::Receiver<(u64, Slot)>,
+    /// The number of the request line that was taken from `slots` last.
+    line: u64,
+    /// The number of responses so far.
+    responses: u64,
     /// The proposal whose answer the client gets next. The fields are: its key in `Lanes`, the sent proposal, and its memory reservation.
     current: Option<(u64, Sent, Held)>,
 }
 
 /// A placeholder for the answer to one proposal of a batch request. The slots are queued, so that the answers have the same order as the proposals.
+/// Each is queued with the number of its request line.
 enum Slot {
     /// The answer to a line of a batch request that the server refused without proposing it.
     Answered(Box<BatchAnswer>),
@@ -60,6 +67,8 @@ struct Lanes {
     app: App,
     timeout: Option<Duration>,
     open: Mutex<HashMap<u64, Lane>>,
+    /// How the input ended. The first reason counts.
+    end: OnceLock<Result<(), Problem>>,
 }
 
 /// A queue of unanswered proposals that belong to the same client request and the same instance. Only the proposal at the front can be in progress.
@@ -79,7 +88,12 @@ type Sent = Result<Pending<Reply>, ProposeError>;
 /// Creates the input side and the output side of a batch request.
 pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure> {
     let (slots, taken) = mpsc::channel(LINES_OPEN_MAX);
-    let lanes = Arc::new(Lanes { app: app.clone(), timeout: call.timeout()?, open: Mutex::default() });
+    let lanes = Arc::new(Lanes {
+        app: app.clone(),
+        timeout: call.timeout()?,
+        open: Mutex::default(),
+        end: OnceLock::new(),
+    });
     let headers = call.write_headers()?;
     if headers.request_id.is_some() {
         return Err(Failure::malformed(
@@ -96,41 +110,47 @@ pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure
         slots,
         checked: Instant::now(),
     };
-    Ok((intake, Answers { lanes, slots: taken, current: None }))
+    Ok((intake, Answers { lanes, slots: taken, line: 0, responses: 0, current: None }))
 }
 
 impl Intake {
-    /// Submits lines of a batch. Waits while too many lines are unanswered. Returns false if the client has disconnected or has lost its roles.
+    /// Ends the input: `Ok` if the whole request was read. The lines that were taken still get their responses.
+    pub(crate) fn finish(&self, result: Result<(), Failure>) {
+        let _ = self.lanes.end.set(result.map_err(Failure::into_problem));
+    }
+
+    /// Submits lines of a batch, each with its number. Waits while too many lines are unanswered. Returns false if the client has disconnected or has lost its roles.
     pub(crate) async fn take(
         &mut self,
-        lines: impl IntoIterator<Item = (Result<BatchLine, Failure>, Held)>,
+        lines: impl IntoIterator<Item = (u64, (Result<BatchLine, Failure>, Held))>,
     ) -> bool {
         let arrived = Instant::now();
         // Validate all batch lines first and then propose them, so that the proposals reach the node together and share one disk write.
-        let check = |(line, held): (Result<BatchLine, Failure>, Held)| {
+        let check = |(number, (line, held)): (u64, (Result<BatchLine, Failure>, Held))| {
             let lane = |line: &BatchLine| self.hasher.hash_one((&line.machine, &line.id));
-            (line.as_ref().map_or(0, lane), line.and_then(|line| self.command(line)), held)
+            (number, line.as_ref().map_or(0, lane), line.and_then(|line| self.command(line)), held)
         };
         let checked: Vec<_> = lines.into_iter().map(check).collect();
-        for (lane, command, held) in checked {
+        for (number, lane, command, held) in checked {
             let Ok(place) = self.slots.reserve().await else { return false };
             let refused = |answer| Slot::Answered(Box::new(answer));
             // Recheck the caller's roles after `reserve`, not before: a client that reads no answers can make `reserve` wait for long.
             if self.checked.elapsed() > CHECK_INTERVAL {
                 self.checked = Instant::now();
                 if let Err(failure) = access::recheck(&self.lanes.app, self.caller.as_deref()).await {
-                    place.send(refused(BatchAnswer::Problem(failure.into_problem())));
+                    self.finish(Err(failure));
                     return false;
                 }
             }
-            place.send(match command {
+            let slot = match command {
                 Err(failure) => refused(BatchAnswer::Problem(failure.into_problem())),
                 Ok(Err(rejection)) => refused(BatchAnswer::Outcome(LineOutcome::Rejected(rejection))),
                 Ok(Ok((command, headers))) => {
                     self.lanes.add(lane, (command, headers, arrived));
                     Slot::Open(lane, held)
                 }
-            });
+            };
+            place.send((number, slot));
         }
         true
     }
@@ -198,11 +218,27 @@ impl Lanes {
 }
 
 impl Answers {
-    /// The next answer; `None` after the last one. Cancel-safe: no answer is lost if the future is dropped.
-    pub(crate) async fn next(&mut self) -> Option<BatchAnswer> {
+    /// The next response; `None` after the last one. Cancel-safe: no response is lost if the future is dropped.
+    pub(crate) async fn next(&mut self) -> Option<LineResponse> {
+        let answer = self.next_answer().await?;
+        self.responses += 1;
+        Some(LineResponse { line: self.line, answer })
+    }
+
+    /// How the batch ended. Call this after `next` has returned `None`: then no line without a response was proposed.
+    pub(crate) fn end(&self) -> BatchEnd {
+        let hint = "send the lines without a response to another node";
+        let error = match self.lanes.end.get() {
+            Some(end) => end.clone().err(),
+            None => Some(Problem::new(ProblemCode::Stopping, "this node is stopping", hint)),
+        };
+        BatchEnd { complete: error.is_none(), responses: self.responses, error }
+    }
+
+    async fn next_answer(&mut self) -> Option<BatchAnswer> {
         let (lane, sent, _) = match &mut self.current {
             Some(current) => current,
-            None => match self.slots.recv().await? {
+            None => match self.slots.recv().await.inspect(|(line, _)| self.line = *line)?.1 {
                 Slot::Answered(answer) => return Some(*answer),
                 Slot::Open(lane, held) => {
                     let sent = self.lanes.open().get_mut(&lane).and_then(|lane| lane.first.take());

@@ -1,7 +1,7 @@
 //! Static types for the messages of the gRPC streams, which are faster than dynamic messages. A test compares them with `quorate.proto`.
 
 use bytes::Bytes;
-use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
+use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome, LineResponse};
 use quorate_api::proposal::Expect;
 use serde_json::{Map, Value};
 
@@ -74,6 +74,8 @@ pub(crate) struct Outcome {
     pub(crate) hint: Option<String>,
     #[prost(string, optional, tag = "15")]
     pub(crate) fate: Option<String>,
+    #[prost(uint64, optional, tag = "22")]
+    pub(crate) line: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -96,6 +98,12 @@ impl Line {
         let expect = expect.map(|Expected { revision, state }| Expect { revision, state });
         let (context, data) = (object("context", context)?, object("data", data)?);
         Ok(BatchLine { machine, id, event, to, context, data, expect, key, request })
+    }
+}
+
+impl From<LineResponse> for Outcome {
+    fn from(response: LineResponse) -> Outcome {
+        Outcome { line: Some(response.line), ..response.answer.into() }
     }
 }
 

@@ -102,6 +102,9 @@ fn operation(route: &Route) -> Value {
             let answer = json!({ "$ref": format!("#/components/schemas/{}", name(&unary.output)) });
             let answers = match body {
                 Some(_) => json!({ "application/json": { "schema": answer } }),
+                None if id == "ProposeAll" => {
+                    Value::Object(content(json!({ "anyOf": [answer, batch_end()] })))
+                }
                 None => Value::Object(content(answer)),
             };
             json!({ "description": "the answer", "content": answers })
@@ -153,6 +156,19 @@ fn schema(field: &FieldDescriptor) -> Value {
         json!({ "type": "string" })
     };
     if field.is_list() { json!({ "type": "array", "items": one }) } else { one }
+}
+
+/// The last line of a batch response. gRPC has the status of the stream instead.
+fn batch_end() -> Value {
+    json!({
+        "type": "object",
+        "properties": {
+            "complete": { "type": "boolean" },
+            "responses": { "type": "integer", "minimum": 0 },
+            "error": { "$ref": "#/components/schemas/Problem" },
+        },
+        "required": ["complete", "responses"],
+    })
 }
 
 fn problem() -> Value {

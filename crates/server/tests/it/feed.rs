@@ -11,6 +11,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
@@ -25,11 +26,41 @@ fn batch_of(text: &str) -> Ask {
     get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson").body(text)
 }
 
+/// The responses to a complete batch, without the end line.
 async fn answers(address: SocketAddr, ask: Ask) -> Vec<Value> {
     let told = tell(address, ask).await;
     assert_eq!(told.status, 200, "{told:?}");
     let text = String::from_utf8(told.body.to_vec()).unwrap();
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let mut lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(lines.pop(), Some(json!({ "complete": true, "responses": lines.len() })));
+    lines
+}
+
+fn line_numbers(responses: &[Value]) -> Vec<u64> {
+    responses.iter().map(|response| response["line"].as_u64().expect("a line number")).collect()
+}
+
+/// Regression test: a node that stopped ended the response as if the batch were complete.
+#[tokio::test]
+async fn a_batch_that_a_shutdown_cuts_says_so() {
+    let cluster = Cluster::one().await;
+    let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
+    // The body is shorter than announced, so the request stays open. HTTP/1.0 avoids a chunked response.
+    let head = "POST /v1/proposals HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\ncontent-length: 999";
+    let request = format!("{head}\r\n\r\n{}\n", json!({ "machine": "lifecycle", "id": "a" }));
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut lines = BufReader::new(stream).lines();
+    while !lines
+        .next_line()
+        .await
+        .unwrap()
+        .expect("a response")
+        .starts_with(r#"{"line":1,"outcome":"created""#)
+    {}
+    cluster.stop().await;
+    let end: Value = serde_json::from_str(&lines.next_line().await.unwrap().expect("an end line")).unwrap();
+    let found = json!([end["complete"], end["responses"], end["error"]["code"], end["error"]["fate"]]);
+    assert_eq!(found, json!([false, 1, "stopping", "not_accepted"]));
 }
 
 #[tokio::test]
@@ -43,7 +74,7 @@ async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     for node in &cluster.servers {
         // Send the same batch of requests to each node in turn. Only the first batch creates the instances, but each node must answer every request.
         let told = answers(node.api_address(), batch(&lines)).await;
-        assert_eq!(told.len(), lines.len());
+        assert_eq!(line_numbers(&told), (1..=lines.len() as u64).collect::<Vec<_>>());
         let is_first = told[0]["outcome"] == "created";
         assert_eq!(is_first, node.api_address() == cluster.address());
         if is_first {
@@ -54,11 +85,13 @@ async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     }
     let key = |event: &str| json!({ "machine": "lifecycle", "id": "a", "event": event, "key": "k" });
     let first = answers(cluster.address(), batch(&[key("start"), key("start"), key("stop")])).await;
-    assert_eq!((&first[0], first[2]["code"].as_str()), (&first[1], Some("key_reused")), "{first:?}");
+    assert_eq!((&first[0]["outcome"], &first[0]["index"]), (&json!("committed"), &first[1]["index"]));
+    assert_eq!(first[2]["code"], "key_reused", "{first:?}");
     let text = "{\"machine\":\"lifecycle\"\n\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"evnt\":\"stop\"}\r\n[]\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"event\":\"stop\"}";
     let told = answers(cluster.address(), batch_of(text)).await;
     let codes: Vec<_> = told.iter().map(|told| told["code"].as_str()).collect();
     assert_eq!(codes, [Some("malformed"), Some("malformed"), Some("malformed"), None], "{told:?}");
+    assert_eq!(line_numbers(&told), [1, 3, 4, 5], "a blank line is counted");
     let (status, problem) = cluster.post("/v1/proposals", "{}").await;
     assert_eq!((status, &problem["code"]), (415, &json!("unsupported_media_type")));
     cluster.stop().await;
@@ -325,6 +358,7 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     let told = answers(cluster.address(), batch_of(&text)).await;
     let words: Vec<&Value> = told.iter().map(|told| told.get("code").unwrap_or(&told["outcome"])).collect();
     assert_eq!(json!(words), json!(["created", "too_large", "too_large", "created"]));
+    assert_eq!(line_numbers(&told), [1, 2, 3, 4]);
     cluster.stop().await;
 }
 

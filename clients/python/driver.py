@@ -10,7 +10,10 @@ feed = None
 
 
 def call(name, a):
-    global feed
+    global client, feed
+    if name == "connect":
+        client = Client(a["endpoints"], **({"timeout": a["timeout_ms"] / 1000} if a.get("timeout_ms") else {}))
+        return None
     if name == "apply":
         return client.apply(a["machine"], a["definition"])
     if name == "create":
@@ -39,4 +42,6 @@ for line in sys.stdin:
         answer = {"answer": call(asked.pop("call"), asked)}
     except QuorateError as error:
         answer = {"error": {"code": error.code, "fate": error.fate}}
+    except ValueError as error:
+        answer = {"error": {"exception": repr(error)}}
     print(json.dumps(answer), flush=True)

@@ -2,7 +2,7 @@
 import { createInterface } from "node:readline";
 import { Client, QuorateError } from "./quorate.js";
 
-const client = new Client(undefined, { timeoutMs: 120_000 });
+let client = new Client(undefined, { timeoutMs: 120_000 });
 let feed;
 
 const gather = async (items, count = Infinity) => {
@@ -16,6 +16,10 @@ const gather = async (items, count = Infinity) => {
 };
 
 const calls = {
+  connect: async (a) => {
+    client = new Client(a.endpoints, { timeoutMs: a.timeout_ms ?? undefined });
+    return null;
+  },
   apply: (a) => client.apply(a.machine, a.definition),
   create: ({ machine, ...rest }) => client.create(machine, rest),
   propose: ({ machine, id, event, ...rest }) => client.propose(machine, id, event, rest),
@@ -32,7 +36,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   const answered = calls[call](rest).then(
     (answer) => ({ answer }),
     (error) => {
-      if (!(error instanceof QuorateError)) throw error;
+      if (!(error instanceof QuorateError)) return { error: { exception: String(error) } };
       return { error: { code: error.code, fate: error.fate } };
     },
   );

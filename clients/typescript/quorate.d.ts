@@ -74,7 +74,16 @@ export interface Line {
   key?: string;
 }
 
-/** The error that a failed call throws. `fate` says whether the cluster applied the call. */
+/** A line of `proposeAll` that has no outcome. `fate` says whether the cluster applied any attempt. */
+export interface LineError {
+  outcome?: undefined;
+  code: string;
+  detail: string;
+  hint: string;
+  fate: "not_accepted" | "unknown" | "applied";
+}
+
+/** The error that a failed call throws. `fate` says whether the cluster applied any attempt. */
 export class QuorateError extends Error {
   code: string;
   detail: string;
@@ -95,7 +104,8 @@ export class Client {
     event?: string | null,
     options?: { data?: Record<string, unknown>; to?: string; revision?: number; key?: string },
   ): Promise<Outcome>;
-  proposeAll(lines: Line[]): Promise<Outcome[]>;
+  /** Returns exactly one result for each line, in the same order. Throws only if no line has received a response. */
+  proposeAll(lines: Line[]): Promise<(Outcome | LineError)[]>;
   get(machine: string, id: string): Promise<Instance>;
   list(machine: string, options?: { state?: string; where?: string; olderThan?: string }): AsyncGenerator<Row>;
   count(machine: string): Promise<Record<string, number>>;

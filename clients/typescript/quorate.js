@@ -2,10 +2,11 @@
 //
 // The client retries a call on other nodes until it gets an answer or the call times out. Each write to an instance has an idempotency key, so the
 // cluster applies a repeated write only once. If the state machine rejects a write, the client returns the rejection and does not throw. The
-// exception is `take`, which throws on a rejection.
+// exception is `take`, which throws on a rejection. If a node is silent for a second, the call is also sent to the next node, and the first
+// response counts.
 
 /**
- * The error that a failed call throws. `fate` says whether the cluster applied the call: not_accepted, unknown or applied. If the call sent an
+ * The error that a failed call throws. `fate` says whether the cluster applied any attempt: not_accepted, unknown or applied. If the call sent an
  * invalid machine definition, `faults` lists the mistakes.
  */
 export class QuorateError extends Error {
@@ -22,6 +23,14 @@ const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 const newKey = () => globalThis.crypto.randomUUID();
 // These error codes mean that the connection failed before the client sent the request.
 const NOT_SENT = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
+// The silence after which a request is also sent to the next endpoint.
+const HEDGE_AFTER_MS = 1000;
+// The upload rate that is assumed when a large request seems silent: 256 KiB/s.
+const SLOW_LINK_BYTES_PER_MS = 262;
+// The silence after which an attempt fails. A node reports its own timeout after 10 s.
+const IDLE_TIMEOUT_MS = 12_000;
+// How long an endpoint that failed is the last choice.
+const AVOID_MS = 5000;
 
 /** Throws on unknown option names. If a typo such as `revison` were ignored, the proposal would be sent without the revision check. */
 function check(options, ...names) {
@@ -37,6 +46,8 @@ export class Client {
   #token;
   #timeoutMs;
   #first = 0;
+  // For each endpoint, the time until which it is the last choice.
+  #avoidedUntil = [];
 
   constructor(endpoints, options = {}) {
     const { token, timeoutMs = 30_000 } = check(options, "token", "timeoutMs");
@@ -55,7 +66,7 @@ export class Client {
 
   /** Applies a definition in TOML. */
   apply(machine, definition) {
-    return this.#call("PUT", `/v1/machines/${quoted(machine)}`, definition, { type: "application/toml", repeatable: true });
+    return this.#call("PUT", `/v1/machines/${quoted(machine)}`, definition, { headers: { "Content-Type": "application/toml" } });
   }
 
   /** Creates an instance. */
@@ -72,16 +83,20 @@ export class Client {
     return this.#write(path, { event: event ?? undefined, to, data, expect }, key);
   }
 
-  /** Many creations and proposals in one request. Each has its own answer, in the same order. */
+  /**
+   * Many creations and proposals, 1,000 in each request. Returns exactly one result for each line, in the same order. Lines with a temporary error or
+   * without a response are retried, unless that could reorder the lines of an instance. Throws only if no line has received a response.
+   */
   async proposeAll(lines) {
-    const answers = [];
-    for (let begin = 0; begin < lines.length; begin += 1000) {
-      const part = lines.slice(begin, begin + 1000);
-      const body = part.map((line) => JSON.stringify({ key: newKey(), ...line }) + "\n").join("");
-      const text = await this.#send("POST", "/v1/proposals", body, { type: "application/x-ndjson", repeatable: true });
-      answers.push(...text.split("\n").filter(Boolean).map((line) => JSON.parse(line)));
+    const batch = Array.from(lines, (line) => new Line(line));
+    for (let begin = 0; begin < batch.length; begin += 1000) {
+      const part = batch.slice(begin, begin + 1000);
+      const error = await this.#sendBatch(part);
+      if (error && !batch.some((line) => line.hasResponse)) throw part.some((line) => line.unknown) ? afterUnknown(error) : error;
+      // Later lines must not overtake a line that the caller may retry.
+      if (error || part.some((line) => isTemporary(line.result))) break;
     }
-    return answers;
+    return batch.map((line) => line.finalResult());
   }
 
   /** Fetches the instance `id` of the state machine `machine`. */
@@ -111,10 +126,15 @@ export class Client {
     const { waitMs = 0, where, data } = check(options, "waitMs", "where", "data");
     if (!Number.isFinite(waitMs)) throw new TypeError(`waitMs is a number of milliseconds, and not ${waitMs}`);
     const [key, until] = [newKey(), Date.now() + waitMs];
-    for (let after; ; ) {
-      const left = Math.min(Math.round(until - Date.now()), 1000);
+    const body = JSON.stringify({ state, event, where, data });
+    for (let after, unknown = false; ; ) {
+      const left = Math.min(Math.round(until - Date.now()), 800);
       const query = search({ wait: left > 0 ? `${left}ms` : undefined, after });
-      const taken = await this.#write(`/v1/machines/${quoted(machine)}/take${query}`, { state, event, where, data }, key);
+      // All requests of the call share one key, and one fate.
+      const call = new Call(this.#timeoutMs, { unknown });
+      const path = `/v1/machines/${quoted(machine)}/take${query}`;
+      const taken = await this.#call("POST", path, body, { headers: { "Idempotency-Key": key }, call, waitMs: Math.max(left, 0) });
+      unknown = call.unknown;
       if (taken.outcome === "rejected") throw new QuorateError(taken.code, taken.detail);
       if (taken.outcome !== "none") return taken;
       if (left <= 0) return null;
@@ -174,42 +194,113 @@ export class Client {
   }
 
   #write(path, body, key) {
-    return this.#call("POST", path, JSON.stringify(body), { repeatable: true, headers: { "Idempotency-Key": key ?? newKey() } });
+    return this.#call("POST", path, JSON.stringify(body), { headers: { "Idempotency-Key": key ?? newKey() } });
   }
 
-  async #call(method, path, body, options = {}) {
-    return JSON.parse(await this.#send(method, path, body, options));
+  /** Sends a request that is safe to repeat, and parses the response. `waitMs`: how long the node may hold the request. */
+  async #call(method, path, body, { headers, waitMs = 0, call = new Call(this.#timeoutMs, { reads: method === "GET" }) } = {}) {
+    const request = { method, path, body, headers: { "Content-Type": "application/json", ...headers } };
+    const { text } = await this.#send(call, request, waitMs + (body?.length ?? 0) / SLOW_LINK_BYTES_PER_MS);
+    const value = jsonObject(text);
+    if (!value) throw call.error(problemOf(text));
+    if (call.unknown && isUnloggedRejection(value)) throw call.error(new QuorateError(value.code, value.detail));
+    return value;
   }
 
-  async #send(method, path, body, { type = "application/json", repeatable = method === "GET", headers = {} } = {}) {
-    const begin = Date.now();
-    let fate = "not_accepted";
-    for (let failures = 1; ; failures++) {
-      const age = Date.now() - begin;
-      let failure;
+  /** Sends lines until none of them is to be retried. Returns the error if it has to give up. */
+  async #sendBatch(part) {
+    const call = new Call(this.#timeoutMs, { isBatch: true });
+    for (let pending = part; pending.length; pending = part.filter((line) => line.pending)) {
+      // Each line keeps track of its own fate.
+      call.unknown = false;
+      const body = pending.map((line) => line.json).join("");
+      const request = { method: "POST", path: "/v1/proposals", body, headers: { "Content-Type": "application/x-ndjson" } };
+      let response, results, end;
       try {
-        const all = this.#headers({ ...headers, "Content-Type": type, "Quorate-Age-Ms": String(age) });
-        const signal = AbortSignal.timeout(Math.max(1, Math.min(this.#timeoutMs - age, 12_000)));
-        const answer = await fetch(this.#endpoints[this.#first] + path, { method, body, headers: all, signal });
-        const text = await answer.text();
-        if (answer.headers.get("quorate-leads") === "false") this.#next();
-        if (answer.ok || text.startsWith('{"outcome"')) return text;
-        failure = problemOf(text);
+        response = await this.#send(call, request, Math.max(...pending.map((line) => line.json.length)) / SLOW_LINK_BYTES_PER_MS);
+        ({ results, end } = parseBatch(response, pending.length));
       } catch (error) {
-        // `fetch` could not build the HTTP request, because an argument is invalid. A retry would not help.
-        if (error instanceof TypeError && !error.cause) throw error;
-        const refused = NOT_SENT.has(error.cause?.code) || method === "GET";
-        failure = new QuorateError("no_answer", `no answer from ${this.#endpoints[this.#first]}: ${error.cause?.message ?? error.message}`, "", refused ? "not_accepted" : "unknown");
+        if (!(error instanceof QuorateError)) throw error;
+        for (const line of pending) line.giveUp(error);
+        return error;
       }
-      if (failure.code !== "no_answer" && (failure.fate === "applied" || !TRANSIENT.has(failure.code))) throw failure;
-      if (failure.fate === "unknown") fate = "unknown";
-      failure.fate = fate;
-      if (fate === "unknown" && !repeatable) throw failure;
-      this.#next();
-      const pause = Math.random() * Math.min(2000, 20 * 2 ** Math.min(failures, 7));
-      if (Date.now() - begin + pause >= this.#timeoutMs) throw failure;
-      await sleep(pause);
+      pending.forEach((line, number) => {
+        line.unknown ||= call.unknown;
+        line.hasResponse ||= number < results.length;
+        line.record(results[number] ?? { ...end });
+      });
+      if (end && !isTemporary(end)) return errorOf(end);
+      if (results.some((result) => result.outcome)) call.rounds = 0;
+      const failure = end ?? results.find(isTemporary);
+      if (failure) {
+        keepOrder(part);
+        this.#onFailure(call, response.index, errorOf(failure));
+      }
     }
+  }
+
+  /**
+   * Sends a request until a node gives a final response. The next attempt starts at once after a failure, after a backoff if all endpoints have
+   * failed, and beside the open attempts if they are silent for too long (hedging).
+   */
+  async #send(call, request, expectedSilenceMs) {
+    const inFlight = new Map();
+    try {
+      for (let due = 0, now; (now = performance.now()) < call.deadline; ) {
+        for (const attempt of inFlight.values()) due = Math.max(due, attempt.lastProgress + HEDGE_AFTER_MS);
+        if (now >= due) {
+          // A retry just before the deadline would only make the outcome unknown.
+          const canStart = inFlight.size < this.#endpoints.length && !(call.failure && call.deadline - now < 200);
+          const index = canStart ? this.#choose(call, now) : undefined;
+          if (index === undefined) {
+            due = canStart ? now + call.endRound(inFlight) : Infinity;
+          } else {
+            const headers = this.#headers({ ...request.headers, "Quorate-Age-Ms": String(Math.floor(now - call.begin)) });
+            inFlight.set(index, new Attempt(index, this.#endpoints[index], { ...request, headers }, expectedSilenceMs));
+            due = now + HEDGE_AFTER_MS + expectedSilenceMs;
+          }
+        }
+        if (!inFlight.size && due >= call.deadline) break;
+        const attempt = await firstToEnd(inFlight.values(), Math.min(due - now, call.deadline - now, IDLE_TIMEOUT_MS));
+        if (!attempt) continue;
+        const asked = [...inFlight.keys()];
+        inFlight.delete(attempt.index);
+        const { failure, isFinal } = attempt.classify(call.isBatch);
+        if (!isFinal) {
+          call.unknown ||= failure.fate === "unknown";
+          this.#onFailure(call, attempt.index, failure);
+          due = 0;
+          continue;
+        }
+        call.unknown ||= inFlight.size > 0;
+        for (const overtaken of asked.slice(0, asked.indexOf(attempt.index))) this.#avoidedUntil[overtaken] = performance.now() + AVOID_MS;
+        this.#avoidedUntil[attempt.index] = 0;
+        // Look for the leader: a follower costs one more hop.
+        this.#first = (attempt.index + (attempt.leads === "false" ? 1 : 0)) % this.#endpoints.length;
+        if (failure) throw call.error(failure);
+        return attempt;
+      }
+      call.unknown ||= inFlight.size > 0;
+      throw call.error(call.failure ?? new QuorateError("no_answer", `no node has responded within ${this.#timeoutMs} ms`));
+    } finally {
+      for (const attempt of inFlight.values()) attempt.cancel();
+    }
+  }
+
+  /** The next endpoint of this round, if there is one. Endpoints that failed recently come last. */
+  #choose(call, now) {
+    const inTurn = this.#endpoints.map((_, step) => (this.#first + step) % this.#endpoints.length);
+    const left = inTurn.filter((index) => !call.tried.has(index));
+    const index = left.find((index) => now >= (this.#avoidedUntil[index] ?? 0)) ?? left[0];
+    if (index !== undefined) call.tried.add(index);
+    return index;
+  }
+
+  #onFailure(call, index, failure) {
+    call.failure = failure;
+    // After `overloaded`, back off: the other nodes would forward the call to the same leader.
+    if (failure.code === "overloaded") call.tried = new Set(this.#endpoints.keys());
+    else this.#avoidedUntil[index] = performance.now() + AVOID_MS;
   }
 
   #headers(headers) {
@@ -221,17 +312,189 @@ export class Client {
   }
 }
 
+/** The state of one call. A round gives each endpoint one attempt; the client backs off only between rounds. */
+class Call {
+  begin = performance.now();
+  tried = new Set();
+  rounds = 0;
+  failure;
+
+  /** `unknown`: whether an attempt may have been applied. */
+  constructor(timeoutMs, { reads = false, isBatch = false, unknown = false }) {
+    Object.assign(this, { deadline: this.begin + timeoutMs, reads, isBatch, unknown });
+  }
+
+  /** Returns the backoff in milliseconds. A round does not wait for open attempts: otherwise a paused node would block all retries. */
+  endRound(inFlight) {
+    this.tried = new Set(inFlight.keys());
+    return Math.random() * Math.min(500, 10 * 2 ** ++this.rounds);
+  }
+
+  /** The error of the whole call, given that of its last attempt. */
+  error(last) {
+    if (this.reads) return Object.assign(last, { fate: "not_accepted" });
+    return this.unknown ? afterUnknown(last) : last;
+  }
+}
+
+/** One request to one endpoint. The promise `ended` resolves to the attempt itself. */
+class Attempt {
+  #abort = new AbortController();
+  status = 0;
+  text = "";
+  /** When a part of a successful response last arrived. */
+  lastProgress = -Infinity;
+
+  constructor(index, endpoint, request, expectedSilenceMs) {
+    Object.assign(this, { index, endpoint });
+    this.ended = this.#run(request, expectedSilenceMs);
+  }
+
+  /** Returns the error of this attempt, if any, and whether the result is final. */
+  classify(isBatch) {
+    const { error, status, text } = this;
+    if (isBatch && status === 200) return { isFinal: true };
+    if (error) {
+      // `fetch` could not build the HTTP request, because an argument is invalid. A retry would not help.
+      if (error instanceof TypeError && !error.cause && !status) throw error;
+      const detail = `no response from ${this.endpoint}: ${error.cause?.message || error.message}`;
+      return { failure: new QuorateError("no_answer", detail, "", NOT_SENT.has(error.cause?.code) ? "not_accepted" : "unknown"), isFinal: false };
+    }
+    if (status < 300 || text.startsWith('{"outcome"')) return { isFinal: true };
+    const failure = problemOf(text);
+    return { failure, isFinal: !((status === 429 || status >= 500) && isTemporary(failure)) };
+  }
+
+  cancel() {
+    this.#abort.abort();
+  }
+
+  async #run({ method, path, body, headers }, expectedSilenceMs) {
+    const giveUpAfter = (ms) => setTimeout(() => this.#abort.abort(new Error(`it was silent for ${Math.round(ms)} ms`)), ms);
+    let timer = giveUpAfter(IDLE_TIMEOUT_MS + expectedSilenceMs);
+    try {
+      const response = await fetch(this.endpoint + path, { method, body, headers, signal: this.#abort.signal });
+      this.status = response.status;
+      this.leads = response.headers.get("quorate-leads");
+      const decoder = new TextDecoder();
+      for await (const data of response.body ?? []) {
+        this.text += decoder.decode(data, { stream: true });
+        if (response.ok) this.lastProgress = performance.now();
+        clearTimeout(timer);
+        timer = giveUpAfter(IDLE_TIMEOUT_MS);
+      }
+    } catch (error) {
+      this.error = error;
+    }
+    clearTimeout(timer);
+    return this;
+  }
+}
+
+/** Resolves to the first attempt that ends, or to nothing after `ms`. */
+function firstToEnd(attempts, ms) {
+  let timer;
+  const timeout = new Promise((resolve) => (timer = setTimeout(resolve, ms)));
+  return Promise.race([...Array.from(attempts, (attempt) => attempt.ended), timeout]).finally(() => clearTimeout(timer));
+}
+
+/** The state of one line of `proposeAll`. */
+class Line {
+  pending = true;
+  unknown = false;
+  hasResponse = false;
+  result;
+
+  constructor(line) {
+    this.json = JSON.stringify(line.request == null ? { ...line, key: line.key ?? newKey() } : line) + "\n";
+    this.instance = JSON.stringify([line.machine, line.id]);
+  }
+
+  record(result) {
+    this.result = this.unknown && isUnloggedRejection(result) ? fieldsOf(new QuorateError(result.code, result.detail)) : result;
+    this.unknown ||= result.fate === "unknown";
+    this.pending = isTemporary(this.result);
+  }
+
+  giveUp(error) {
+    this.unknown ||= error.fate !== "not_accepted";
+    if (!this.result || !isTemporary(error)) this.result = fieldsOf(error);
+  }
+
+  finalResult() {
+    if (!this.result) return fieldsOf(new QuorateError("not_ready", "this line was not sent, because earlier lines have no outcome", "send it again after them"));
+    return this.unknown && this.result.fate === "not_accepted" ? fieldsOf(afterUnknown(errorOf(this.result))) : this.result;
+  }
+}
+
+/** Cancels the retries that could reorder the lines of an instance. */
+function keepOrder(lines) {
+  const [decidedLater, givenUp] = [new Set(), new Set()];
+  for (const line of lines.toReversed()) {
+    line.pending &&= !decidedLater.has(line.instance);
+    if (line.result.outcome) decidedLater.add(line.instance);
+  }
+  for (const line of lines) {
+    line.pending &&= !givenUp.has(line.instance);
+    if (!line.pending && isTemporary(line.result)) givenUp.add(line.instance);
+  }
+}
+
+/**
+ * Returns the results of the first lines and, if some are missing, the error `end` of the others. Throws if a line number or the end line is wrong,
+ * because then no result can be trusted to belong to its line.
+ *
+ * Only the end line shows that a response is whole. `fetch` of Node 20.20.2 (undici 6.24.1) reports no error if a chunked response with
+ * `Connection: close` is cut before its last chunk, although RFC 9112, section 8, calls it incomplete.
+ */
+function parseBatch({ text, error }, sent) {
+  const results = [];
+  let end = fieldsOf(new QuorateError("no_answer", `the response was cut: ${error?.message ?? "it has no end line"}`, "", "unknown"));
+  // The text after the last line break was cut.
+  for (const json of text.split("\n").slice(0, -1)) {
+    const { line, ...value } = jsonObject(json) ?? {};
+    if (line === results.length + 1 && line <= sent) {
+      results.push(value);
+    } else if (value.responses === results.length && (results.length === sent || value.error)) {
+      end = value.error;
+      break;
+    } else {
+      throw new QuorateError("invalid_response", `after ${results.length} responses to ${sent} lines came ${json.slice(0, 200)}`, "", "unknown");
+    }
+  }
+  return { results, end: results.length < sent ? end : undefined };
+}
+
+const isTemporary = ({ code, fate }) => (fate === "not_accepted" || fate === "unknown") && (TRANSIENT.has(code) || code === "no_answer");
+// A rejection without a log index is about one attempt only, and says nothing about earlier ones.
+const isUnloggedRejection = ({ outcome, index }) => outcome === "rejected" && index === undefined;
+const fieldsOf = ({ code, detail, hint, fate }) => ({ code, detail, hint, fate });
+
+/** The error to report if an earlier attempt may have been applied. */
+function afterUnknown(error) {
+  if (error.fate !== "not_accepted") return error;
+  const detail = `an earlier attempt may have been applied (last failure: ${error.detail})`;
+  return new QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.faults);
+}
+
 function search(fields) {
   const given = Object.entries(fields).filter(([, value]) => value !== undefined);
   return given.length ? `?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : "";
 }
 
-function problemOf(text) {
+function jsonObject(text) {
   try {
-    const { code, detail, hint, fate, faults } = JSON.parse(text);
-    if (code && fate) return new QuorateError(code, detail, hint, fate, faults);
+    const value = JSON.parse(text);
+    return typeof value === "object" ? value : null;
   } catch {
-    // The response body is not a JSON object, so it was not sent by Quorate.
+    return null;
   }
-  return new QuorateError("no_answer", "this is no answer of Quorate", "", "unknown");
+}
+
+function problemOf(text) {
+  return errorOf(jsonObject(text) ?? {});
+}
+
+function errorOf({ code, detail, hint, fate, faults }) {
+  return code && fate ? new QuorateError(code, detail, hint, fate, faults) : new QuorateError("no_answer", "this is no answer of Quorate", "", "unknown");
 }

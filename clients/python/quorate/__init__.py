@@ -1,15 +1,20 @@
 """A client of a Quorate cluster. It needs only the standard library.
 
 A call is repeated on other nodes until it has an answer, or until its time is over. Each write has an idempotency key, so the cluster applies it once, however
-often it is sent. A rejection is an answer and no error.
+often it is sent. If a node is silent for a second, the call is also sent to the next node, and the first response counts. A rejection is an answer and no error.
 """
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import http.client
 import json
+import math
 import os
+import queue
 import random
+import socket
 import ssl
 import threading
 import time
@@ -17,7 +22,7 @@ import urllib.parse
 import uuid
 from typing import Any, Iterator, Mapping, Optional, Sequence, TypedDict
 
-__all__ = ["Client", "Event", "Instance", "Outcome", "QuorateError"]
+__all__ = ["Client", "Event", "Instance", "LineResult", "Outcome", "QuorateError"]
 
 
 class Outcome(TypedDict, total=False):
@@ -37,6 +42,13 @@ class Outcome(TypedDict, total=False):
     detail: str
     allowed: list[str]
     context: dict[str, Any]
+
+
+class LineResult(Outcome, total=False):
+    """The result of one line of `propose_all`: an outcome, or an error with `code`, `detail`, `hint` and `fate` but no `outcome`."""
+
+    hint: str
+    fate: str
 
 
 class Instance(TypedDict, total=False):
@@ -68,7 +80,7 @@ class Event(TypedDict, total=False):
 
 
 class QuorateError(Exception):
-    """A call that has no result. `fate` says whether it was applied: not_accepted, unknown or applied. `faults` has the mistakes in a definition."""
+    """A call that has no result. `fate` says whether any of its attempts was applied: not_accepted, unknown or applied. `faults` has the mistakes in a definition."""
 
     def __init__(self, code: str, detail: str, hint: str = "", fate: str = "not_accepted", faults: Sequence[Mapping[str, Any]] = ()) -> None:
         text = f"{code}: {detail}" + (f" ({hint})" if hint else "")
@@ -106,12 +118,14 @@ class Client:
                 self._tls.load_cert_chain(os.path.join(certs, "tls.crt"), os.path.join(certs, "tls.key"))
         self._timeout = timeout
         self._first = 0
-        self._open = threading.local()
+        # For each endpoint: the time until which it is the last choice, and its idle connections with the time of their last use.
+        self._avoided_until = [0.0] * len(self._endpoints)
+        self._idle: list[collections.deque[tuple[http.client.HTTPConnection, float]]] = [collections.deque() for _ in self._endpoints]
 
     def apply(self, machine: str, definition: str) -> dict[str, Any]:
         """Applies a definition in TOML."""
         body = definition.encode()
-        return self._call("PUT", f"/v1/machines/{_quoted(machine)}", body, media_type="application/toml", repeatable=True)
+        return self._call("PUT", f"/v1/machines/{_quoted(machine)}", body, headers={"Content-Type": "application/toml"})
 
     def create(self, machine: str, id: Optional[str] = None, context: Optional[Mapping[str, Any]] = None, *, key: Optional[str] = None) -> Outcome:
         """Creates an instance."""
@@ -134,15 +148,22 @@ class Client:
         body = _given(event=event, to=to, data=data, expect=expect)
         return self._write(f"/v1/machines/{_quoted(machine)}/instances/{_quoted(id)}/proposals", body, key)
 
-    def propose_all(self, lines: Sequence[Mapping[str, Any]]) -> list[Outcome]:
-        """Many creations and proposals in one request: {"machine", "id", "event"?, ...}. Each has its own answer, in the same order."""
-        answers: list[Outcome] = []
-        for begin in range(0, len(lines), 1000):
-            keyed = [{"key": uuid.uuid4().hex, **line} for line in lines[begin : begin + 1000]]
-            body = "".join(json.dumps(line) + "\n" for line in keyed).encode()
-            text = self._send("POST", "/v1/proposals", body, "application/x-ndjson", True, {})
-            answers += [json.loads(line) for line in text.splitlines()]
-        return answers
+    def propose_all(self, lines: Sequence[Mapping[str, Any]]) -> list[LineResult]:
+        """Many creations and proposals, 1,000 in each request: {"machine", "id", "event"?, ...}. The timeout applies to each 1,000 lines.
+
+        Returns exactly one result for each line, in the same order. Lines with a temporary error or without a response are retried, unless that
+        could reorder the lines of an instance. Raises `QuorateError` only if no line has received a response.
+        """
+        batch = [_Line(line) for line in lines]
+        for begin in range(0, len(batch), 1000):
+            part = batch[begin : begin + 1000]
+            error = self._send_batch(part)
+            if error and not any(line.has_response for line in batch):
+                raise _after_unknown(error) if any(line.unknown for line in part) else error
+            # Later lines must not overtake a line that the caller may retry.
+            if error or any(line.failed_temporarily() for line in part):
+                break
+        return [line.final_result() for line in batch]
 
     def get(self, machine: str, id: str) -> Instance:
         """One instance."""
@@ -165,12 +186,15 @@ class Client:
     def take(self, machine: str, state: str, event: str, *, wait: float = 0, where: Optional[str] = None, data: Optional[Mapping[str, Any]] = None) -> Optional[Outcome]:
         """Moves the instance that has been in a state for the longest time. Waits for one, at most `wait` seconds."""
         key, until, after = uuid.uuid4().hex, time.monotonic() + wait, None
-        body = _given(state=state, event=event, where=where, data=data)
+        body, unknown = json.dumps(_given(state=state, event=event, where=where, data=data)).encode(), False
         while True:
-            left = min(until - time.monotonic(), 1.0)
+            left = min(until - time.monotonic(), 0.8)
             query = _given(wait=f"{int(left * 1000)}ms" if left > 0.001 else None, after=after)
             path = f"/v1/machines/{_quoted(machine)}/take?{urllib.parse.urlencode(query)}"
-            taken = self._write(path, body, key)
+            # All requests of the call share one key, and one fate.
+            call = _Call(self._timeout, unknown=unknown)
+            taken = self._call("POST", path, body, headers={"Idempotency-Key": key}, call=call, wait=max(left, 0))
+            unknown = call.unknown
             if taken["outcome"] == "rejected":
                 raise QuorateError(taken["code"], taken["detail"])
             if taken["outcome"] != "none":
@@ -223,60 +247,129 @@ class Client:
             time.sleep(random.uniform(0, 0.2))
 
     def _write(self, path: str, body: Mapping[str, Any], key: Optional[str]) -> Any:
-        return self._call("POST", path, json.dumps(body).encode(), repeatable=True, headers={"Idempotency-Key": key or uuid.uuid4().hex})
+        return self._call("POST", path, json.dumps(body).encode(), headers={"Idempotency-Key": key or uuid.uuid4().hex})
 
-    def _call(self, method: str, path: str, body: bytes = b"", *, media_type: str = "application/json", repeatable: bool = False, headers: Optional[dict[str, str]] = None) -> Any:
-        return json.loads(self._send(method, path, body, media_type, repeatable or method == "GET", headers or {}))
+    def _call(self, method: str, path: str, body: bytes = b"", *, headers: Optional[dict[str, str]] = None, call: Optional[_Call] = None, wait: float = 0) -> Any:
+        """Sends a request that is safe to repeat, and parses the response. `wait`: the seconds for which the node may hold the request."""
+        call = call or _Call(self._timeout, reads=method == "GET")
+        headers = {"Content-Type": "application/json", **(headers or {})}
+        response = self._send(call, method, path, body, headers, wait + len(body) / _SLOW_LINK_BYTES_PER_SECOND)
+        value = _json_object(response.body)
+        if value is None:
+            raise call.error(_problem(response.body))
+        if call.unknown and _is_unlogged_rejection(value):
+            raise call.error(QuorateError(value["code"], value["detail"]))
+        return value
 
-    def _send(self, method: str, path: str, body: bytes, media_type: str, repeatable: bool, headers: dict[str, str]) -> str:
-        begin, failures, fate = time.monotonic(), 0, "not_accepted"
-        while True:
-            left = self._timeout - (time.monotonic() - begin)
-            age = {"Quorate-Age-Ms": str(int((time.monotonic() - begin) * 1000)), "Content-Type": media_type}
+    def _send_batch(self, part: Sequence[_Line]) -> Optional[QuorateError]:
+        """Sends lines until none of them is to be retried. Returns the error if it has to give up."""
+        call = _Call(self._timeout, is_batch=True)
+        while pending := [line for line in part if line.pending]:
+            # Each line keeps track of its own fate.
+            call.unknown = False
+            body = b"".join(line.json for line in pending)
+            upload = max(len(line.json) for line in pending) / _SLOW_LINK_BYTES_PER_SECOND
             try:
-                status, leads, text = self._ask(method, path, body, self._headers({**headers, **age}), min(left, 12))
-                if leads == "false":
-                    self._next()
-                if status < 400 or text.startswith(b'{"outcome"'):
-                    return text.decode()
-                failure = _problem(text)
-                if failure.fate == "applied" or failure.code not in _TRANSIENT:
-                    raise failure
-            except _NoConnection as error:
-                failure = QuorateError("no_answer", str(error))
-            except (OSError, http.client.HTTPException) as error:
-                failure = QuorateError("no_answer", f"the answer is missing: {error}", fate="not_accepted" if method == "GET" else "unknown")
-            fate = "unknown" if "unknown" in (fate, failure.fate) else fate
-            failure.fate = fate
-            if fate == "unknown" and not repeatable:
-                raise failure
-            self._next()
-            failures += 1
-            pause = random.uniform(0, min(2.0, 0.02 * 2 ** min(failures, 7)))
-            if time.monotonic() - begin + pause >= self._timeout:
-                raise failure
-            time.sleep(pause)
+                response = self._send(call, "POST", "/v1/proposals", body, {"Content-Type": "application/x-ndjson"}, upload)
+                results, end = _parse_batch(response, len(pending))
+            except QuorateError as error:
+                for line in pending:
+                    line.give_up(error)
+                return error
+            for number, line in enumerate(pending):
+                line.unknown |= call.unknown
+                line.has_response |= number < len(results)
+                line.record(results[number] if number < len(results) else dict(end))
+            if end and not _is_temporary(end):
+                return _error_of(end)
+            if any("outcome" in result for result in results):
+                call.rounds = 0
+            failure = end or next((result for result in results if _is_temporary(result)), None)
+            if failure:
+                _keep_order(part)
+                self._on_failure(call, response.index, _error_of(failure))
+        return None
 
-    def _ask(self, method: str, path: str, body: bytes, headers: dict[str, str], timeout: float) -> tuple[int, Optional[str], bytes]:
-        endpoint = self._endpoints[self._first]
-        kept: Optional[tuple[tuple[str, bool], http.client.HTTPConnection]] = getattr(self._open, "connection", None)
-        self._open.connection = None
-        connection = kept[1] if kept and kept[0] == endpoint else self._connect(endpoint, timeout)
+    def _send(self, call: _Call, method: str, path: str, body: bytes, headers: dict[str, str], expected_silence: float) -> _Attempt:
+        """Sends a request until a node gives a final response.
+
+        The next attempt starts at once after a failure, after a backoff if all endpoints have failed, and beside the open attempts if they are
+        silent for too long (hedging).
+        """
+        ended: queue.SimpleQueue[_Attempt] = queue.SimpleQueue()
+        in_flight: dict[int, _Attempt] = {}
+        due = 0.0
         try:
-            if not connection.sock:
-                connection.connect()
-        except OSError as error:
-            raise _NoConnection(f"no connection to {endpoint[0]}: {error}") from None
-        connection.sock.settimeout(timeout)
-        try:
-            connection.request(method, path, body, headers)
-            answer = connection.getresponse()
-            text = answer.read()
-        except BaseException:
-            connection.close()
-            raise
-        self._open.connection = (endpoint, connection)
-        return answer.status, answer.getheader("Quorate-Leads"), text
+            while (now := time.monotonic()) < call.deadline:
+                due = max([due, *(attempt.last_progress + _HEDGE_AFTER for attempt in in_flight.values())])
+                if now >= due:
+                    # A retry just before the deadline would only make the outcome unknown.
+                    if len(in_flight) == len(self._endpoints) or (call.failure and call.deadline - now < 0.2):
+                        due = math.inf
+                    elif (index := self._choose(call, now)) is None:
+                        due = now + call.end_round(in_flight)
+                    else:
+                        age = {"Quorate-Age-Ms": str(int((now - call.begin) * 1000))}
+                        request = (method, path, body, self._headers({**headers, **age}))
+                        in_flight[index] = _Attempt(index, self._connection(index), min(call.deadline - now, _IDLE_TIMEOUT), request, ended)
+                        due = now + _HEDGE_AFTER + expected_silence
+                if not in_flight and due >= call.deadline:
+                    break
+                try:
+                    attempt = ended.get(timeout=min(due - now, call.deadline - now, _IDLE_TIMEOUT))
+                except queue.Empty:
+                    continue
+                overtaken = [*in_flight][: [*in_flight].index(attempt.index)]
+                del in_flight[attempt.index]
+                if attempt.error is None:
+                    self._idle[attempt.index].append((attempt.connection, time.monotonic()))
+                failure, is_final = attempt.classify(call.is_batch)
+                if failure and not is_final:
+                    call.unknown |= failure.fate == "unknown"
+                    self._on_failure(call, attempt.index, failure)
+                    due = 0.0
+                    continue
+                call.unknown |= bool(in_flight)
+                for index in overtaken:
+                    self._avoided_until[index] = time.monotonic() + _AVOID_TIME
+                self._avoided_until[attempt.index] = 0.0
+                # Look for the leader: a follower costs one more hop.
+                self._first = (attempt.index + (attempt.leads == "false")) % len(self._endpoints)
+                if failure:
+                    raise call.error(failure)
+                return attempt
+            call.unknown |= bool(in_flight)
+            raise call.error(call.failure or QuorateError("no_answer", f"no node has responded within {self._timeout} s"))
+        finally:
+            for attempt in in_flight.values():
+                attempt.cancel()
+
+    def _choose(self, call: _Call, now: float) -> Optional[int]:
+        """The next endpoint of this round, if there is one. Endpoints that failed recently come last."""
+        count, first = len(self._endpoints), self._first
+        left = [index % count for index in range(first, first + count) if index % count not in call.tried]
+        if not left:
+            return None
+        index = min(left, key=lambda index: now < self._avoided_until[index])
+        call.tried.add(index)
+        return index
+
+    def _on_failure(self, call: _Call, index: int, failure: QuorateError) -> None:
+        call.failure = failure
+        if failure.code == "overloaded":
+            # Back off: the other nodes would forward the call to the same leader.
+            call.tried.update(range(len(self._endpoints)))
+        else:
+            self._avoided_until[index] = time.monotonic() + _AVOID_TIME
+
+    def _connection(self, index: int) -> http.client.HTTPConnection:
+        with contextlib.suppress(IndexError):
+            while True:
+                connection, since = self._idle[index].pop()
+                if time.monotonic() - since < _KEEP_ALIVE:
+                    return connection
+                connection.close()
+        return self._connect(self._endpoints[index], _IDLE_TIMEOUT)
 
     def _connect(self, endpoint: tuple[str, bool], timeout: float) -> http.client.HTTPConnection:
         host, encrypted = endpoint
@@ -291,19 +384,222 @@ class Client:
         self._first = (self._first + 1) % len(self._endpoints)
 
 
-class _NoConnection(Exception):
-    """Nothing was sent."""
+class _Call:
+    """The state of one call. A round gives each endpoint one attempt; the client backs off only between rounds."""
+
+    def __init__(self, timeout: float, *, reads: bool = False, is_batch: bool = False, unknown: bool = False) -> None:
+        self.begin = time.monotonic()
+        self.deadline = self.begin + timeout
+        self.reads, self.is_batch = reads, is_batch
+        #: Whether an attempt may have been applied.
+        self.unknown = unknown
+        self.failure: Optional[QuorateError] = None
+        self.tried: set[int] = set()
+        self.rounds = 0
+
+    def end_round(self, in_flight: Mapping[int, _Attempt]) -> float:
+        """Returns the backoff in seconds. A round does not wait for open attempts: otherwise a paused node would block all retries."""
+        self.tried = set(in_flight)
+        self.rounds += 1
+        return random.uniform(0, min(0.5, 0.01 * 2 ** min(self.rounds, 6)))
+
+    def error(self, last: QuorateError) -> QuorateError:
+        """The error of the whole call, given that of its last attempt."""
+        if self.reads:
+            last.fate = "not_accepted"
+            return last
+        return _after_unknown(last) if self.unknown else last
 
 
+class _Attempt:
+    """One request to one endpoint. It runs on its own thread, and puts itself into `ended`."""
+
+    def __init__(self, index: int, connection: http.client.HTTPConnection, timeout: float, request: tuple[str, str, bytes, dict[str, str]], ended: queue.SimpleQueue[_Attempt]) -> None:
+        self.index, self.connection = index, connection
+        self.status, self.body = 0, bytearray()
+        self.leads: Optional[str] = None
+        self.error: Optional[Exception] = None
+        #: When a part of a large request was last sent, or a part of a successful response received.
+        self.last_progress = -math.inf
+        self._socket: Optional[socket.socket] = None
+        self._cancelled = self._ended = False
+        threading.Thread(target=self._run, args=(timeout, request, ended), name="quorate-attempt", daemon=True).start()
+
+    def classify(self, is_batch: bool) -> tuple[Optional[QuorateError], bool]:
+        """Returns the error of this attempt, if any, and whether the result is final."""
+        if self.error and not isinstance(self.error, (OSError, http.client.HTTPException)):
+            raise self.error
+        if is_batch and self.status == 200:
+            return None, True
+        if self.error:
+            address = f"{self.connection.host}:{self.connection.port}"
+            return QuorateError("no_answer", f"no response from {address}: {self.error!r}", fate="unknown" if self._socket else "not_accepted"), False
+        if self.status < 300 or self.body.startswith(b'{"outcome"'):
+            return None, True
+        failure = _problem(self.body)
+        return failure, not ((self.status == 429 or self.status >= 500) and _is_temporary(vars(failure)))
+
+    def cancel(self) -> None:
+        self._cancelled = True
+        if self._ended:
+            self.connection.close()
+        elif self._socket:
+            with contextlib.suppress(OSError):
+                # `SSLSocket.shutdown` would drop the TLS state that the other thread is using.
+                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
+    def _run(self, timeout: float, request: tuple[str, str, bytes, dict[str, str]], ended: queue.SimpleQueue[_Attempt]) -> None:
+        try:
+            self._exchange(timeout, *request)
+        except Exception as error:
+            self.error = error
+        self._ended = True
+        if self.error or self._cancelled:
+            self.connection.close()
+        ended.put(self)
+
+    def _exchange(self, timeout: float, method: str, path: str, body: bytes, headers: dict[str, str]) -> None:
+        if not self.connection.sock:
+            self.connection.timeout = timeout
+            self.connection.connect()
+        self._socket = self.connection.sock
+        self._socket.settimeout(timeout)
+        if self._cancelled:
+            return
+        self.connection.request(method, path, body if len(body) <= _BLOCK_BYTES else self._blocks(body), {**headers, "Content-Length": str(len(body))})
+        with self.connection.getresponse() as response:
+            self.status, self.leads = response.status, response.getheader("Quorate-Leads")
+            while data := response.read1(_BLOCK_BYTES):
+                self.body += data
+                if self.status < 300:
+                    self.last_progress = time.monotonic()
+            if response.length:
+                raise http.client.IncompleteRead(bytes(self.body), response.length)
+
+    def _blocks(self, body: bytes) -> Iterator[bytes]:
+        for begin in range(0, len(body), _BLOCK_BYTES):
+            yield body[begin : begin + _BLOCK_BYTES]
+            self.last_progress = time.monotonic()
+
+
+class _Line:
+    """The state of one line of `propose_all`."""
+
+    def __init__(self, line: Mapping[str, Any]) -> None:
+        has_id = line.get("key") is not None or line.get("request") is not None
+        self.json = json.dumps({**line} if has_id else {**line, "key": uuid.uuid4().hex}).encode() + b"\n"
+        self.instance = (str(line.get("machine")), str(line.get("id")))
+        self.pending, self.unknown, self.has_response = True, False, False
+        self.result: Optional[dict[str, Any]] = None
+
+    def record(self, result: dict[str, Any]) -> None:
+        if self.unknown and _is_unlogged_rejection(result):
+            result = _fields(QuorateError(result["code"], result["detail"]))
+        self.unknown |= result.get("fate") == "unknown"
+        self.result = result
+        self.pending = self.failed_temporarily()
+
+    def give_up(self, error: QuorateError) -> None:
+        self.unknown |= error.fate != "not_accepted"
+        if self.result is None or not _is_temporary(vars(error)):
+            self.result = _fields(error)
+
+    def failed_temporarily(self) -> bool:
+        return self.result is not None and _is_temporary(self.result)
+
+    def final_result(self) -> Any:
+        if self.result is None:
+            return _fields(QuorateError("not_ready", "this line was not sent, because earlier lines have no outcome", "send it again after them"))
+        if self.unknown and self.result.get("fate") == "not_accepted":
+            return _fields(_after_unknown(_error_of(self.result)))
+        return self.result
+
+
+def _keep_order(lines: Sequence[_Line]) -> None:
+    """Cancels the retries that could reorder the lines of an instance."""
+    decided_later, given_up = set(), set()
+    for line in reversed(lines):
+        line.pending &= line.instance not in decided_later
+        if line.result and "outcome" in line.result:
+            decided_later.add(line.instance)
+    for line in lines:
+        line.pending &= line.instance not in given_up
+        if not line.pending and line.failed_temporarily():
+            given_up.add(line.instance)
+
+
+def _parse_batch(response: _Attempt, sent: int) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Returns the results of the first lines, and the error of the other lines (empty if there are none).
+
+    Raises if a line number or the end line is wrong, because then no result can be trusted to belong to its line.
+    """
+    results: list[dict[str, Any]] = []
+    end = _fields(QuorateError("no_answer", f"the response was cut: {response.error or 'it has no end line'}", fate="unknown"))
+    # The text after the last line break was cut.
+    for text in response.body.split(b"\n")[:-1]:
+        value = _json_object(text) or {}
+        if value.pop("line", None) == len(results) + 1 <= sent:
+            results.append(value)
+        elif value.get("responses") == len(results) and (len(results) == sent or "error" in value):
+            end = value.get("error", {})
+            break
+        else:
+            raise QuorateError("invalid_response", f"after {len(results)} responses to {sent} lines came {bytes(text[:200])!r}", fate="unknown")
+    return results, end if len(results) < sent else {}
+
+
+#: Seconds of silence after which a request is also sent to the next endpoint.
+_HEDGE_AFTER = 1.0
+#: The upload rate that is assumed when a large request seems silent.
+_SLOW_LINK_BYTES_PER_SECOND = 256 << 10
+#: Seconds of silence after which an attempt fails. A node reports its own timeout after 10 s.
+_IDLE_TIMEOUT = 12.0
+#: Seconds for which an endpoint that failed is the last choice.
+_AVOID_TIME = 5.0
+#: Seconds for which an idle connection is reused. This is less than the idle timeout of a node.
+_KEEP_ALIVE = 20.0
+_BLOCK_BYTES = 16 << 10
 #: Problems after which another node, or a later attempt, may succeed.
 _TRANSIENT = {"overloaded", "no_leader", "disk_full", "stopping", "not_ready", "removed", "timed_out", "internal"}
 
 
-def _problem(text: bytes) -> QuorateError:
+def _is_temporary(problem: Mapping[str, Any]) -> bool:
+    return problem.get("fate") in ("not_accepted", "unknown") and (problem.get("code") in _TRANSIENT or problem.get("code") == "no_answer")
+
+
+def _is_unlogged_rejection(outcome: Mapping[str, Any]) -> bool:
+    """A rejection without a log index is about one attempt only, and says nothing about earlier ones."""
+    return outcome.get("outcome") == "rejected" and "index" not in outcome
+
+
+def _after_unknown(error: QuorateError) -> QuorateError:
+    """The error to report if an earlier attempt may have been applied."""
+    if error.fate != "not_accepted":
+        return error
+    detail = f"an earlier attempt may have been applied (last failure: {error.detail})"
+    return QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.faults)
+
+
+def _fields(error: QuorateError) -> dict[str, Any]:
+    return {"code": error.code, "detail": error.detail, "hint": error.hint, "fate": error.fate}
+
+
+def _json_object(text: bytes) -> Optional[dict[str, Any]]:
     try:
-        problem = json.loads(text)
+        value = json.loads(text)
+    except ValueError:
+        return None
+    return value if isinstance(value, dict) else None
+
+
+def _problem(text: bytes) -> QuorateError:
+    return _error_of(_json_object(text) or {})
+
+
+def _error_of(problem: Mapping[str, Any]) -> QuorateError:
+    try:
         return QuorateError(problem["code"], problem["detail"], problem["hint"], problem["fate"], problem.get("faults", ()))
-    except (ValueError, KeyError, TypeError):
+    except (KeyError, TypeError):
         return QuorateError("no_answer", "this is no answer of Quorate", fate="unknown")
 
 

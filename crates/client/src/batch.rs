@@ -1,17 +1,19 @@
 //! Many proposals in one request, and a [`Pipeline`] that gathers single proposals into such requests.
 
+use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
-use quorate_api::problem::Problem;
+use quorate_api::batch::{BatchAnswer, BatchEnd, BatchLine, LineOutcome, LineResponse};
+use quorate_api::problem::{Fate, Problem, ProblemCode};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::calls::call;
-use crate::client::Client;
+use crate::calls::{call, random_key};
+use crate::client::{Attempts, Client, unlogged_rejection};
 use crate::error::{ClientError, Failure, FailureKind};
-use crate::exchange::{Call, is_transient};
+use crate::exchange::{Call, RawAnswer, is_transient};
 
 /// The maximum number of creations and proposals in one batch request.
 pub const BATCH_LEN_MAX: usize = 1_000;
@@ -19,40 +21,63 @@ pub const BATCH_LEN_MAX: usize = 1_000;
 const REQUESTS_MAX: usize = 16;
 
 impl Client {
-    /// `POST /v1/proposals`: creations and proposals, each with its own answer, in the order of the lines. The client repeats the request if each line has a key
-    /// or a request id.
+    /// `POST /v1/proposals`: creations and proposals. Returns exactly one outcome or error for each line, in the order of the lines.
+    ///
+    /// The client retries the lines that got a temporary error or no response, unless that could apply a line twice (it has no request id) or
+    /// reorder the lines of an instance. The fate of a line's error covers all attempts.
     ///
     /// # Errors
-    /// See [`ClientError`]. An error applies to the whole batch.
+    /// See [`ClientError`]. The call fails as a whole only if no line has received a response.
     pub async fn propose_all(&self, lines: &[BatchLine]) -> Result<Vec<BatchAnswer>, ClientError> {
-        let repeatable = lines.iter().all(|line| line.key.is_some() || line.request.is_some());
-        let mut body = Vec::with_capacity(128 * lines.len());
-        for line in lines {
-            let written = serde_json::to_writer(&mut body, line);
-            written.map_err(|error| ClientError::Invalid(format!("a line is not valid JSON: {error}")))?;
-            body.push(b'\n');
+        let lines = lines.iter().map(|line| Line::new(line, self.generates_keys()));
+        let mut batch = Batch { lines: lines.collect::<Result<_, _>>()?, has_response: false };
+        let mut attempts = self.begin_call();
+        while batch.pending().next().is_some() {
+            if let Err(error) = self.send_pending(&mut batch, &mut attempts).await {
+                if !batch.has_response {
+                    let unknown = batch.lines.iter().any(|line| line.unknown);
+                    return Err(if unknown { error.after_unknown(attempts.count) } else { error });
+                }
+                batch.give_up(&error);
+            }
         }
-        let call = Call {
-            content_type: "application/x-ndjson",
-            body: Bytes::from(body),
-            repeatable,
-            age: repeatable.then_some(std::time::Duration::ZERO),
-            ..call(Method::POST, "/v1/proposals".to_owned())
-        };
-        let answer = self.answer(&call).await?;
-        let malformed = |detail| ClientError::Malformed {
-            endpoint: answer.endpoint.clone(),
-            detail,
-            fate: call.fate_in_doubt(),
-        };
-        let text = std::str::from_utf8(&answer.body).map_err(|error| malformed(error.to_string()))?;
-        let parsed = text.lines().filter(|line| !line.is_empty());
-        let parsed = parsed.map(serde_json::from_str).collect::<Result<Vec<BatchAnswer>, _>>();
-        let parsed = parsed.map_err(|error| malformed(error.to_string()))?;
-        match parsed.len() == lines.len() {
-            true => Ok(parsed),
-            false => Err(malformed(format!("{} answers to {} lines", parsed.len(), lines.len()))),
+        Ok(batch.lines.into_iter().map(Line::into_answer).collect())
+    }
+
+    /// Sends the pending lines of `batch` in one request, and records the response.
+    async fn send_pending(&self, batch: &mut Batch<'_>, attempts: &mut Attempts) -> Result<(), ClientError> {
+        let (call, sent) = (batch.call(), batch.pending().count());
+        // Each line keeps track of its own fate.
+        attempts.unknown = false;
+        let result = self.send_with_retry(&call, attempts).await;
+        let parsed = result.and_then(|mut response| {
+            let (answers, end) = parse(&mut response, sent).map_err(|detail| ClientError::Malformed {
+                endpoint: response.endpoint.clone(),
+                detail,
+                fate: Fate::Unknown,
+            })?;
+            Ok((response.endpoint, answers, end))
+        });
+        let unknown =
+            attempts.unknown || parsed.as_ref().is_err_and(|error| error.fate() != Fate::NotAccepted);
+        batch.pending().for_each(|line| line.unknown |= unknown);
+        let (endpoint, answers, end) = parsed?;
+        if answers.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
+            attempts.on_progress();
         }
+        batch.has_response |= !answers.is_empty();
+        let end = end.map(|kind| Failure { endpoint: endpoint.clone(), kind });
+        let line_failure = batch.record(answers, end.as_ref()).map(|kind| Failure { endpoint, kind });
+        match end.or(line_failure) {
+            Some(Failure { endpoint, kind: FailureKind::Problem(status, problem) })
+                if !is_transient(&problem) =>
+            {
+                return Err(ClientError::Refused { endpoint, status, problem });
+            }
+            Some(failure) => self.on_failure(attempts, failure),
+            None => {}
+        }
+        Ok(())
     }
 
     /// Gathers proposals that are sent at the same time into few requests. This is several times as fast as single requests.
@@ -61,6 +86,190 @@ impl Client {
         tokio::spawn(gather(self.clone(), waiting));
         Pipeline { lines }
     }
+}
+
+/// The state of one `propose_all` call.
+struct Batch<'a> {
+    lines: Vec<Line<'a>>,
+    /// Whether any line has received a response.
+    has_response: bool,
+}
+
+/// The state of one line.
+struct Line<'a> {
+    /// The machine and the id.
+    instance: (&'a str, &'a str),
+    json: Vec<u8>,
+    has_id: bool,
+    /// Whether the line is part of the next request.
+    pending: bool,
+    /// Whether an attempt may have been applied without its outcome being known.
+    unknown: bool,
+    /// The latest outcome or error. Invariant: it is set unless the line is pending.
+    answer: Option<BatchAnswer>,
+}
+
+impl<'a> Batch<'a> {
+    fn pending(&mut self) -> impl Iterator<Item = &mut Line<'a>> {
+        self.lines.iter_mut().filter(|line| line.pending)
+    }
+
+    /// The request with the pending lines.
+    fn call(&mut self) -> Call {
+        let mut body = Vec::new();
+        self.pending().for_each(|line| body.extend_from_slice(&line.json));
+        Call {
+            content_type: "application/x-ndjson",
+            body: Bytes::from(body),
+            repeatable: self.pending().all(|line| line.has_id),
+            age: Some(Duration::ZERO),
+            is_batch: true,
+            ..call(Method::POST, "/v1/proposals".to_owned())
+        }
+    }
+
+    /// Records the responses to the first pending lines; `end` applies to the others. Returns the first temporary error of a line.
+    fn record(&mut self, answers: Vec<BatchAnswer>, end: Option<&Failure>) -> Option<FailureKind> {
+        let unanswered = end.map(|failure| BatchAnswer::Problem(problem_of(failure)));
+        let answers = answers.into_iter().chain(unanswered.into_iter().cycle());
+        let mut first = None;
+        for (line, answer) in self.pending().zip(answers) {
+            line.record(answer);
+            if first.is_none()
+                && let Some(problem) = line.temporary_error()
+            {
+                first = Some(FailureKind::Problem(problem.meaning().status, Box::new(problem.clone())));
+            }
+        }
+        if first.is_some() {
+            self.keep_order();
+        }
+        first
+    }
+
+    /// Cancels the retries that could reorder the lines of an instance.
+    fn keep_order(&mut self) {
+        let mut decided_later = HashSet::new();
+        for line in self.lines.iter_mut().rev() {
+            line.pending &= !decided_later.contains(&line.instance);
+            if matches!(line.answer, Some(BatchAnswer::Outcome(_))) {
+                decided_later.insert(line.instance);
+            }
+        }
+        let mut given_up = HashSet::new();
+        for line in &mut self.lines {
+            line.pending &= !given_up.contains(&line.instance);
+            if !line.pending && line.temporary_error().is_some() {
+                given_up.insert(line.instance);
+            }
+        }
+    }
+
+    /// Ends the pending lines. They keep their last errors, unless `error` is a final refusal.
+    fn give_up(&mut self, error: &ClientError) {
+        let refusal = match error {
+            ClientError::Refused { problem, .. } => Some((**problem).clone()),
+            ClientError::NotAccepted { failures, .. } | ClientError::Unknown { failures, .. } => {
+                failures.iter().map(problem_of).find(|problem| !is_transient(problem))
+            }
+            ClientError::Invalid(_) | ClientError::Malformed { .. } => {
+                Some(Problem::new(ProblemCode::Other, error.to_string(), error.hint().unwrap_or_default()))
+            }
+        };
+        for line in self.pending() {
+            line.answer = refusal.clone().map(BatchAnswer::Problem).or(line.answer.take());
+            line.pending = false;
+        }
+    }
+}
+
+impl<'a> Line<'a> {
+    fn new(line: &'a BatchLine, generate_key: bool) -> Result<Line<'a>, ClientError> {
+        let has_id = line.key.is_some() || line.request.is_some();
+        let keyed = (generate_key && !has_id).then(|| BatchLine { key: Some(random_key()), ..line.clone() });
+        let json = serde_json::to_vec(keyed.as_ref().unwrap_or(line));
+        let mut json =
+            json.map_err(|error| ClientError::Invalid(format!("a line is not valid JSON: {error}")))?;
+        json.push(b'\n');
+        let (instance, has_id) = ((&*line.machine, &*line.id), has_id || generate_key);
+        Ok(Line { instance, json, has_id, pending: true, unknown: false, answer: None })
+    }
+
+    fn record(&mut self, mut answer: BatchAnswer) {
+        if self.unknown
+            && let BatchAnswer::Outcome(LineOutcome::Rejected(rejection)) = &answer
+            && let Some(problem) = unlogged_rejection(rejection)
+        {
+            answer = BatchAnswer::Problem(problem);
+        }
+        self.unknown |= matches!(&answer, BatchAnswer::Problem(problem) if problem.fate == Fate::Unknown);
+        self.answer = Some(answer);
+        self.pending = self.temporary_error().is_some() && (self.has_id || !self.unknown);
+    }
+
+    fn temporary_error(&self) -> Option<&Problem> {
+        match &self.answer {
+            Some(BatchAnswer::Problem(problem)) if is_transient(problem) => Some(problem),
+            Some(_) | None => None,
+        }
+    }
+
+    fn into_answer(self) -> BatchAnswer {
+        match self.answer.expect("each response gives all pending lines an answer") {
+            BatchAnswer::Problem(problem) if self.unknown && problem.fate == Fate::NotAccepted => {
+                let detail =
+                    format!("an earlier attempt may have been applied (last failure: {})", problem.detail);
+                let hint = "read the instance, or retry with the same request id".to_owned();
+                BatchAnswer::Problem(Problem { fate: Fate::Unknown, detail, hint, ..problem })
+            }
+            answer @ (BatchAnswer::Problem(_) | BatchAnswer::Outcome(_)) => answer,
+        }
+    }
+}
+
+/// Parses the response to `sent` lines. Returns the answers to the first lines and, if some are missing, the reason.
+/// Fails if a line number or the end line is wrong, because then no answer can be trusted to belong to its line.
+fn parse(response: &mut RawAnswer, sent: usize) -> Result<(Vec<BatchAnswer>, Option<FailureKind>), String> {
+    if response.status != 200 {
+        return Err(format!("status {}", response.status));
+    }
+    let mut answers = Vec::with_capacity(sent);
+    // A last line without a line break was cut.
+    for text in response.body.split_inclusive(|byte| *byte == b'\n').filter(|text| text.ends_with(b"\n")) {
+        let count = answers.len() as u64;
+        let error = match serde_json::from_slice(text) {
+            Ok(LineResponse { line, answer }) if line == count + 1 && answers.len() < sent => {
+                answers.push(answer);
+                continue;
+            }
+            Ok(LineResponse { line, .. }) => {
+                return Err(format!("a response to line {line} follows {count} responses to {sent} lines"));
+            }
+            Err(error) => error,
+        };
+        let end: BatchEnd = serde_json::from_slice(text).map_err(|_| error.to_string())?;
+        return match end.error {
+            _ if end.responses != count => Err(format!("{count} of {} responses arrived", end.responses)),
+            _ if answers.len() == sent => Ok((answers, None)),
+            Some(problem) => {
+                Ok((answers, Some(FailureKind::Problem(problem.meaning().status, Box::new(problem)))))
+            }
+            None => Err(format!("{count} responses to {sent} lines")),
+        };
+    }
+    let cut =
+        response.cut.take().unwrap_or_else(|| FailureKind::Broken("the response has no end line".to_owned()));
+    let cut = (answers.len() < sent).then_some(cut);
+    Ok((answers, cut))
+}
+
+/// The error of a line whose request has failed.
+fn problem_of(failure: &Failure) -> Problem {
+    if let FailureKind::Problem(_, problem) = &failure.kind {
+        return (**problem).clone();
+    }
+    let hint = "read the instance, or retry with the same request id";
+    Problem { fate: failure.fate(), ..Problem::new(ProblemCode::TimedOut, failure.to_string(), hint) }
 }
 
 /// Combines concurrent proposals into batches; see [`Client::pipeline`]. A clone is cheap. The background task ends when all clones are dropped.
@@ -128,7 +337,7 @@ impl From<Problem> for ClientError {
             return ClientError::Refused { endpoint, status, problem };
         }
         let failure = Failure { endpoint, kind: FailureKind::Problem(status, problem) };
-        let (attempts, is_unknown) = (1, failure.fate() != quorate_api::problem::Fate::NotAccepted);
+        let (attempts, is_unknown) = (1, failure.fate() != Fate::NotAccepted);
         let failures = vec![failure];
         match is_unknown {
             true => ClientError::Unknown { attempts, failures },

@@ -1,5 +1,6 @@
 //! One method for each route of the HTTP interface.
 
+use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use quorate_api::take::{DeletedMachine, Deletion, Take, TakeOutcome};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 use serde::Serialize;
 
-use crate::client::Client;
+use crate::client::{Client, read};
 use crate::error::ClientError;
 use crate::exchange::Call;
 use crate::retry::random_id;
@@ -44,8 +45,12 @@ pub enum RequestId {
 impl RequestId {
     /// Creates a request id that is a random idempotency key.
     pub fn random() -> RequestId {
-        RequestId::Key(format!("{:032x}", random_id()))
+        RequestId::Key(random_key())
     }
+}
+
+pub(crate) fn random_key() -> String {
+    format!("{:032x}", random_id())
 }
 
 /// The file format of a machine definition.
@@ -60,7 +65,7 @@ pub enum DefinitionFormat {
 /// Options of a write.
 #[derive(Clone, Default, Debug)]
 pub struct WriteOptions {
-    /// The id that lets the cluster recognise a retry. If it is `None`, the client does not retry a call that may have been applied.
+    /// The id that lets the cluster recognise a retry. If it is `None`, see [`ClientConfig::generate_keys`](crate::ClientConfig::generate_keys).
     pub request_id: Option<RequestId>,
     /// The time since this request was first sent; zero unless you repeat an earlier call.
     /// The cluster forgets old idempotency keys. It uses the age to refuse a retry whose key it may have forgotten.
@@ -154,7 +159,7 @@ impl Client {
         options: &WriteOptions,
     ) -> Result<Creation, ClientError> {
         let path = format!("/v1/machines/{}/instances", encode(machine));
-        self.call(&write(path, create, options)?).await
+        self.call(&self.write(path, create, options)?).await
     }
 
     /// `POST /v1/machines/{machine}/instances/{id}/proposals`: proposes an event or a target state to an instance.
@@ -168,7 +173,7 @@ impl Client {
         propose: &Propose,
         options: &WriteOptions,
     ) -> Result<Answer, ClientError> {
-        self.call(&write(proposals_path(machine, id, options), propose, options)?).await
+        self.call(&self.write(proposals_path(machine, id, options), propose, options)?).await
     }
 
     /// Sends a signed proposal. `options.request_id` and `options.actor` are ignored, because `signed` already contains an
@@ -228,13 +233,19 @@ impl Client {
         options: &WriteOptions,
     ) -> Result<TakeOutcome, ClientError> {
         let (until, mut after) = (Instant::now() + wait, None);
+        // All requests of the call share one request id, and one fate.
+        let (options, mut unknown) = (self.with_key(options), false);
         loop {
             // Split a long wait into several requests, so that no request exceeds the client's request timeout.
             let left = until.saturating_duration_since(Instant::now()).min(WAIT_MAX);
             let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
             let query = [("wait", wait), ("after", after.map(|after: u64| after.to_string()))];
             let path = with_query(format!("/v1/machines/{}/take", encode(machine)), &query);
-            let outcome = self.call(&write(path, take, options)?).await?;
+            let call = Call { wait: left, ..write(path, take, &options)? };
+            let mut attempts = self.begin_call();
+            attempts.unknown = unknown;
+            let outcome = read(&call, &self.send_with_retry(&call, &mut attempts).await?)?;
+            unknown = attempts.unknown;
             let TakeOutcome::None { after: next } = outcome else { return Ok(outcome) };
             if left.is_zero() {
                 return Ok(outcome);
@@ -252,7 +263,7 @@ impl Client {
         transaction: &Transaction,
         options: &WriteOptions,
     ) -> Result<TransactionOutcome, ClientError> {
-        self.call(&write("/v1/transactions".to_owned(), transaction, options)?).await
+        self.call(&self.write("/v1/transactions".to_owned(), transaction, options)?).await
     }
 
     /// `DELETE /v1/machines/{machine}/instances/{id}`: deletes an instance in a final state. An operator can give a reason to delete it in any state.
@@ -268,7 +279,7 @@ impl Client {
     ) -> Result<Deletion, ClientError> {
         let (reason, force) = (force.map(str::to_owned), force.map(|_| "true".to_owned()));
         let path = with_query(instance_path(machine, id), &[("force", force), ("reason", reason)]);
-        let call = write(path, &(), options)?;
+        let call = self.write(path, &(), options)?;
         self.call(&Call { method: Method::DELETE, body: Bytes::new(), ..call }).await
     }
 
@@ -281,7 +292,7 @@ impl Client {
         machine: &str,
         options: &WriteOptions,
     ) -> Result<Deletion<DeletedMachine>, ClientError> {
-        let call = write(format!("/v1/machines/{}", encode(machine)), &(), options)?;
+        let call = self.write(format!("/v1/machines/{}", encode(machine)), &(), options)?;
         self.call(&Call { method: Method::DELETE, body: Bytes::new(), ..call }).await
     }
 
@@ -525,6 +536,23 @@ impl Client {
         let path = "/readyz?verbose=true".to_owned();
         self.call(&Call { takes_timeout: false, ..call(Method::GET, path) }).await
     }
+
+    /// Builds a write, with a generated key if it needs one.
+    fn write<T: Serialize>(
+        &self,
+        path: String,
+        body: &T,
+        options: &WriteOptions,
+    ) -> Result<Call, ClientError> {
+        write(path, body, &self.with_key(options))
+    }
+
+    fn with_key<'a>(&self, options: &'a WriteOptions) -> Cow<'a, WriteOptions> {
+        match options.request_id.is_none() && self.generates_keys() {
+            true => Cow::Owned(WriteOptions { request_id: Some(RequestId::random()), ..options.clone() }),
+            false => Cow::Borrowed(options),
+        }
+    }
 }
 
 /// The call `GET /v1/cluster`. It sends no `?timeout=`, because on this route that parameter sets how long the node waits for its peers.
@@ -549,6 +577,8 @@ pub(crate) fn call(method: Method, path: String) -> Call {
         age: None,
         repeatable,
         takes_timeout: true,
+        is_batch: false,
+        wait: Duration::ZERO,
     }
 }
 

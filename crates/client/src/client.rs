@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
+use quorate_api::outcome::Rejection;
 use quorate_api::problem::{Fate, Problem, ProblemCode};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use crate::calls::status_call;
 use crate::config::ClientConfig;
 use crate::endpoint::{Endpoint, Endpoints};
 use crate::error::{ClientError, ConfigError, Failure, FailureKind};
-use crate::exchange::{Call, Exchange, RawAnswer, Times};
+use crate::exchange::{Call, Exchange, LastReceived, RawAnswer, Times};
 use crate::in_flight::InFlight;
 use crate::retry::{Jitter, RetryPolicy, may_repeat};
 
@@ -31,6 +32,7 @@ struct Shared {
     exchange: Exchange,
     retry: RetryPolicy,
     hedge_after: Duration,
+    generate_keys: bool,
     /// When the client was created. The circuit breakers measure time from this instant.
     started: Instant,
     knowledge: Mutex<Knowledge>,
@@ -57,16 +59,22 @@ type Failures = BTreeMap<usize, Failure>;
 /// A guard that counts a call in `calls_open` until it is dropped.
 struct OpenCall<'a>(&'a Client);
 
-/// The state of one call.
-struct Attempts {
+/// The state of one call. A *round* gives each endpoint one attempt; the client backs off only between rounds.
+pub(crate) struct Attempts {
     /// The start of the call.
     began: Instant,
-    count: u32,
+    pub(crate) count: u32,
     /// The time at which the call times out. `None` if it has no timeout.
     deadline: Option<Instant>,
     /// Whether any attempt of the call may have been applied. Once set, it stays true, even if a later attempt is refused.
-    unknown: bool,
+    pub(crate) unknown: bool,
     failures: Failures,
+    /// For each endpoint, whether it has had its turn in this round.
+    tried: Vec<bool>,
+    /// For each endpoint, the number of rounds that it has failed.
+    failed_rounds: Vec<u32>,
+    /// The position of the endpoint whose attempt ended last.
+    last: usize,
 }
 
 impl Client {
@@ -102,6 +110,7 @@ impl Client {
             exchange,
             retry: config.retry,
             hedge_after: config.hedge_after,
+            generate_keys: config.generate_keys,
             started: Instant::now(),
             knowledge: Mutex::new(knowledge),
         };
@@ -160,6 +169,11 @@ impl Client {
         &self.shared.retry
     }
 
+    /// See [`ClientConfig::generate_keys`].
+    pub(crate) fn generates_keys(&self) -> bool {
+        self.shared.generate_keys
+    }
+
     /// Direct access to the HTTP connections, for streamed answers (backups and the change feed).
     pub(crate) fn exchange(&self) -> &Exchange {
         &self.shared.exchange
@@ -179,7 +193,7 @@ impl Client {
             let others = self.knowledge().endpoints.others(&answers[0].0);
             for (position, endpoint) in others {
                 in_flight.push(position, async move {
-                    let result = exchange.send(&endpoint, call, times).await;
+                    let result = exchange.send(&endpoint, call, times, &LastReceived::default()).await;
                     (position, endpoint, result)
                 });
             }
@@ -197,97 +211,131 @@ impl Client {
 
     /// Sends a call until an endpoint gives a final answer.
     pub(crate) async fn answer(&self, call: &Call) -> Result<RawAnswer, ClientError> {
-        let _open = OpenCall::new(self);
-        let began = Instant::now();
-        let deadline = self.call_timeout.and_then(|timeout| began.checked_add(timeout));
-        let mut attempts = Attempts { began, deadline, count: 0, unknown: false, failures: Failures::new() };
-        let mut failed_rounds = 0;
-        loop {
-            if let Some(answer) = self.round(call, &mut attempts).await? {
-                return final_answer(call, answer, &attempts);
-            }
-            failed_rounds += 1;
-            if failed_rounds >= self.shared.retry.attempts_max {
-                return Err(attempts.give_up());
-            }
-            let bound = self.shared.retry.delay_bound(failed_rounds);
-            let delay = self.knowledge().jitter.up_to(bound);
-            if attempts.time_left().is_some_and(|left| left <= delay) {
-                return Err(attempts.give_up());
-            }
-            tokio::time::sleep(delay).await;
+        self.send_with_retry(call, &mut self.begin_call()).await
+    }
+
+    /// Starts the clock of a call.
+    pub(crate) fn begin_call(&self) -> Attempts {
+        let (began, len) = (Instant::now(), self.knowledge().endpoints.len());
+        Attempts {
+            began,
+            deadline: self.call_timeout.and_then(|timeout| began.checked_add(timeout)),
+            count: 0,
+            unknown: false,
+            failures: Failures::new(),
+            tried: vec![false; len],
+            failed_rounds: vec![0; len],
+            last: 0,
         }
     }
 
-    /// Sends the call to each endpoint, at most once. `None` if all of them failed and the call may be repeated.
-    async fn round(&self, call: &Call, attempts: &mut Attempts) -> Result<Option<RawAnswer>, ClientError> {
-        let mut tried = Vec::new();
+    /// Sends a request until an endpoint gives a final response. The next attempt starts at once after a failure, after a backoff if the round is
+    /// over, and beside the open attempts if they are silent for too long (hedging).
+    pub(crate) async fn send_with_retry(
+        &self,
+        call: &Call,
+        attempts: &mut Attempts,
+    ) -> Result<RawAnswer, ClientError> {
+        let _open = OpenCall::new(self);
+        let last_received = LastReceived::default();
         let mut in_flight = InFlight::default();
-        let mut overloaded = false;
+        // When the next attempt starts. `None`: not before an open attempt ends.
+        let mut due = Some(Instant::now());
         loop {
-            if in_flight.is_empty()
-                && (overloaded || !self.ask_next(call, &mut tried, &mut in_flight, attempts))
+            if !in_flight.is_empty()
+                && let Some(received) = last_received.get()
             {
-                break;
+                due = due.zip(received.checked_add(self.shared.hedge_after)).map(|(due, idle)| due.max(idle));
             }
-            let hedge = call.repeatable && !overloaded && tried.contains(&false);
-            let (position, endpoint, result) = tokio::select! {
-                done = in_flight.next() => done,
-                () = async { tokio::time::sleep(self.shared.hedge_after).await }, if hedge => {
-                    self.ask_next(call, &mut tried, &mut in_flight, attempts);
-                    continue;
-                }
+            if due.is_some_and(|due| due <= Instant::now()) {
+                let delay = self.next_attempt(call, attempts, &mut in_flight, &last_received);
+                due = delay.and_then(|delay| Instant::now().checked_add(delay));
+            }
+            let (position, endpoint, result) = match due {
+                None if in_flight.is_empty() => return Err(attempts.give_up()),
+                None => in_flight.next().await,
+                Some(due) => match tokio::time::timeout_at(due, in_flight.next()).await {
+                    Ok(ended) => ended,
+                    Err(_) => continue,
+                },
             };
+            attempts.last = position;
             let kind = match result {
                 Ok(answer) => {
                     // Attempts that are still in flight to other endpoints may yet be applied, even if this answer is a refusal.
                     attempts.unknown |= !in_flight.is_empty() && !call.only_reads();
                     self.on_won(position, answer.leads, &in_flight);
-                    return Ok(Some(answer));
+                    return final_answer(call, answer, attempts);
                 }
                 Err(kind) => kind,
             };
-            // After status 429 (overloaded), back off instead of asking the other nodes: they would forward the call to the same leader.
-            overloaded |= matches!(kind, FailureKind::Problem(429, _));
             let failure = Failure { endpoint: endpoint.authority().to_owned(), kind };
-            self.note(position, &failure);
             let fate = if call.only_reads() { Fate::NotAccepted } else { failure.fate() };
             attempts.unknown |= fate == Fate::Unknown;
-            attempts.note(position, failure);
+            self.on_failure(attempts, failure);
+            // A call that may not be repeated is never hedged, so no other attempt is open.
             if !may_repeat(fate, call.repeatable) {
-                attempts.unknown |= !in_flight.is_empty() && !call.only_reads();
                 return Err(attempts.give_up());
             }
+            due = Some(Instant::now());
         }
-        if attempts.failures.is_empty() {
-            attempts.failures.clone_from(&self.knowledge().failures);
-        }
-        Ok(None)
     }
 
-    /// Sends the call to the next endpoint. False if there is none: every other endpoint was tried, or its circuit breaker is open.
-    fn ask_next<'a>(
+    /// Sends the call to the next endpoint of this round, or ends the round. Returns the delay before the next attempt, or `None` if there is none.
+    fn next_attempt<'a>(
         &'a self,
         call: &'a Call,
-        tried: &mut Vec<bool>,
-        in_flight: &mut InFlight<'a>,
         attempts: &mut Attempts,
-    ) -> bool {
+        in_flight: &mut InFlight<'a>,
+        last_received: &'a LastReceived,
+    ) -> Option<Duration> {
         let time_left = attempts.time_left();
         // Do not start a retry just before the deadline: it would time out and make the outcome unknown.
         let needed = if attempts.count == 0 { Duration::from_nanos(1) } else { ATTEMPT_TIME_MIN };
         if time_left.is_some_and(|left| left < needed) {
-            return false;
+            return None;
         }
-        let Some((position, endpoint)) = self.choose(tried) else { return false };
+        let Some((position, endpoint)) = self.choose(&mut attempts.tried) else {
+            return self.end_round(attempts, in_flight);
+        };
         attempts.count += 1;
         let (exchange, times) =
             (&self.shared.exchange, Times { elapsed: attempts.began.elapsed(), left: time_left });
         in_flight.push(position, async move {
-            let result = exchange.send(&endpoint, call, times).await;
+            let result = exchange.send(&endpoint, call, times, last_received).await;
             (position, endpoint, result)
         });
-        true
+        call.repeatable.then(|| self.shared.hedge_after.saturating_add(call.expected_silence()))
+    }
+
+    /// Returns the backoff before the next round, or `None` if no endpoint can take part in it. A round does not wait for open attempts: otherwise
+    /// a paused node would block the retries at all others.
+    fn end_round(&self, attempts: &mut Attempts, in_flight: &InFlight<'_>) -> Option<Duration> {
+        let mut knowledge = self.knowledge();
+        if attempts.count == 0 {
+            attempts.failures.clone_from(&knowledge.failures);
+        }
+        for (position, (tried, failed)) in
+            attempts.tried.iter_mut().zip(&mut attempts.failed_rounds).enumerate()
+        {
+            let is_open = in_flight.contains(position);
+            *failed = failed.saturating_add(u32::from(!is_open));
+            *tried = is_open || *failed >= self.shared.retry.attempts_max;
+        }
+        let next_round = attempts.failed_rounds.iter().zip(&attempts.tried).filter(|(_, tried)| !**tried);
+        let failed_rounds = next_round.map(|(failed, _)| *failed).min()?;
+        let delay = knowledge.jitter.up_to(self.shared.retry.delay_bound(failed_rounds));
+        attempts.time_left().is_none_or(|left| delay < left).then_some(delay)
+    }
+
+    /// Records that the attempt that ended last has failed.
+    pub(crate) fn on_failure(&self, attempts: &mut Attempts, failure: Failure) {
+        // After status 429 (overloaded), back off instead of asking the other nodes: they would forward the call to the same leader.
+        if matches!(failure.kind, FailureKind::Problem(429, _)) {
+            attempts.tried.fill(true);
+        }
+        self.note(attempts.last, &failure);
+        attempts.note(attempts.last, failure);
     }
 
     /// Records that the endpoint at `position` answered a call. Endpoints that got the same call earlier and have not answered count as failed.
@@ -307,10 +355,9 @@ impl Client {
         }
     }
 
-    fn choose(&self, tried: &mut Vec<bool>) -> Option<(usize, Endpoint)> {
+    fn choose(&self, tried: &mut [bool]) -> Option<(usize, Endpoint)> {
         let now = self.shared.started.elapsed();
         let mut knowledge = self.knowledge();
-        tried.resize(knowledge.endpoints.len(), false);
         let position = knowledge.endpoints.choose(now, tried)?;
         tried[position] = true;
         Some((position, knowledge.endpoints.get(position).clone()))
@@ -339,7 +386,7 @@ impl Client {
 }
 
 /// Reads an answer as `T`.
-fn read<T: DeserializeOwned>(call: &Call, answer: &RawAnswer) -> Result<T, ClientError> {
+pub(crate) fn read<T: DeserializeOwned>(call: &Call, answer: &RawAnswer) -> Result<T, ClientError> {
     serde_json::from_slice(&answer.body).map_err(|error| ClientError::Malformed {
         endpoint: answer.endpoint.clone(),
         detail: format!("status {}: {error}", answer.status),
@@ -351,7 +398,14 @@ fn read<T: DeserializeOwned>(call: &Call, answer: &RawAnswer) -> Result<T, Clien
 /// A refusal becomes `ClientError::Unknown` if an earlier attempt of the call may have been applied.
 fn final_answer(call: &Call, answer: RawAnswer, attempts: &Attempts) -> Result<RawAnswer, ClientError> {
     if !answer.is_problem {
-        return Ok(answer);
+        let rejection =
+            (attempts.unknown && answer.status >= 400).then(|| serde_json::from_slice(&answer.body).ok());
+        let Some(problem) = rejection.flatten().as_ref().and_then(unlogged_rejection) else {
+            return Ok(answer);
+        };
+        let RawAnswer { endpoint, status, .. } = answer;
+        return Err(ClientError::Refused { endpoint, status, problem: Box::new(problem) }
+            .after_unknown(attempts.count));
     }
     let RawAnswer { endpoint, status, body, .. } = answer;
     let problem = match serde_json::from_slice::<Problem>(&body) {
@@ -361,11 +415,19 @@ fn final_answer(call: &Call, answer: RawAnswer, attempts: &Attempts) -> Result<R
             return Err(ClientError::Malformed { endpoint, detail, fate });
         }
     };
-    if attempts.unknown && problem.fate == Fate::NotAccepted {
-        let failures = vec![Failure { endpoint, kind: FailureKind::Problem(status, problem) }];
-        return Err(ClientError::Unknown { attempts: attempts.count, failures });
-    }
-    Err(ClientError::Refused { endpoint, status, problem })
+    let error = ClientError::Refused { endpoint, status, problem };
+    Err(if attempts.unknown { error.after_unknown(attempts.count) } else { error })
+}
+
+/// Converts a rejection into a refusal if it has no log index. Such a rejection is about one attempt only, and says nothing about earlier ones.
+pub(crate) fn unlogged_rejection(rejection: &Rejection) -> Option<Problem> {
+    let Rejection { code, detail, index: None, .. } = rejection else { return None };
+    let detail = format!("a retry was rejected ({}): {detail}", code.as_str());
+    Some(Problem::new(
+        ProblemCode::Refused,
+        detail,
+        "an earlier attempt may have been applied: read the state first",
+    ))
 }
 
 impl<'a> OpenCall<'a> {
@@ -386,6 +448,11 @@ impl Drop for OpenCall<'_> {
 }
 
 impl Attempts {
+    /// Restores the full number of retries, because a part of the call has succeeded.
+    pub(crate) fn on_progress(&mut self) {
+        self.failed_rounds.fill(0);
+    }
+
     /// The time until the deadline. `None` if the call has no time limit.
     fn time_left(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))

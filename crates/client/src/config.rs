@@ -26,9 +26,14 @@ pub struct ClientConfig {
     /// The total timeout of a call, including all retries. `None`: only `retry` limits the call.
     /// The client sends the remaining time to the node, so that the node can answer before the client gives up.
     pub call_timeout: Option<Duration>,
-    /// If an endpoint has not answered after this time, and the call may be repeated, the client asks the next endpoint too and takes the first answer.
-    /// So a node that hangs delays a call by this time and not by `request_timeout`.
+    /// If no response data has arrived for this time and the call may be repeated, the client also sends it to the next endpoint, and takes the
+    /// first response. The earlier attempt stays open. So a paused node delays a call by this time and not by `request_timeout`.
+    /// A large request gets one more second for each 256 KiB that the node must receive before it can respond.
     pub hedge_after: Duration,
+    /// Whether the client gives a random idempotency key to each write and batch line that has no request id. Without an id, a write is neither
+    /// retried after a timeout nor hedged. Above 17,000 writes a second the cluster cannot keep the keys long enough (`docs/http.md`, Retries):
+    /// use a session, or turn this off.
+    pub generate_keys: bool,
     /// The client does not reuse a connection that was idle for this long.
     /// Keep it below the node's idle timeout, so that no request is sent on a connection that the node is just closing.
     pub idle_timeout: Duration,
@@ -52,7 +57,8 @@ impl ClientConfig {
             connect_timeout: Duration::from_secs(2),
             request_timeout: Duration::from_secs(12),
             call_timeout: None,
-            hedge_after: Duration::from_millis(1_500),
+            hedge_after: Duration::from_secs(1),
+            generate_keys: true,
             idle_timeout: Duration::from_secs(20),
             idle_connections_max: 1024,
             answer_bytes_max: 64 * 1024 * 1024,

@@ -104,7 +104,12 @@ pub struct Endpoints {
     preferred: Option<usize>,
     /// The position of the next endpoint in round-robin order.
     next: usize,
+    /// For each endpoint, the time until which it is the last choice because it failed to respond.
+    avoided_until: Vec<Duration>,
 }
+
+/// How long an endpoint is the last choice after it failed to respond. Each call that tries a paused node first loses a hedging delay.
+const AVOID_TIME: Duration = Duration::from_secs(5);
 
 impl Endpoints {
     /// Creates the list of endpoints. Initially all circuit breakers are closed, and no endpoint is preferred.
@@ -116,8 +121,9 @@ impl Endpoints {
             let why = "at least one endpoint is needed".to_owned();
             return Err(ConfigError { endpoint: String::new(), why });
         }
+        let avoided_until = vec![Duration::ZERO; endpoints.len()];
         let all = endpoints.into_iter().map(|endpoint| (endpoint, Breaker::new(policy.clone()))).collect();
-        Ok(Endpoints { all, preferred: None, next: 0 })
+        Ok(Endpoints { all, preferred: None, next: 0, avoided_until })
     }
 
     /// The number of endpoints.
@@ -148,14 +154,15 @@ impl Endpoints {
     }
 
     /// Chooses the endpoint for a call at `now`: the preferred one, or the next one in turn. Endpoints in `tried` and
-    /// endpoints with an open circuit breaker are skipped. `None` if no endpoint is left.
+    /// endpoints with an open circuit breaker are skipped, and those that failed recently come last. `None` if no endpoint is left.
     pub fn choose(&mut self, now: Duration, tried: &[bool]) -> Option<usize> {
         let open = |position: usize, all: &[(Endpoint, Breaker)]| {
             !tried.get(position).copied().unwrap_or(false) && all[position].1.admits(now)
         };
         let in_turn = (0..self.all.len()).map(|step| (self.next + step) % self.all.len());
-        let mut candidates = self.preferred.into_iter().chain(in_turn);
-        let chosen = candidates.find(|position| open(*position, &self.all))?;
+        let candidates =
+            self.preferred.into_iter().chain(in_turn).filter(|position| open(*position, &self.all));
+        let chosen = candidates.min_by_key(|position| now < self.avoided_until[*position])?;
         if self.preferred != Some(chosen) {
             self.next = (chosen + 1) % self.all.len();
         }
@@ -165,11 +172,13 @@ impl Endpoints {
     /// Records that the endpoint at `position` answered, even if with an error. This closes its circuit breaker.
     pub fn on_answer(&mut self, position: usize) {
         self.all[position].1.on_success();
+        self.avoided_until[position] = Duration::ZERO;
     }
 
     /// Records a connection failure or a timeout of the endpoint at `position`. That endpoint is no longer the first choice for calls.
     pub fn on_failure(&mut self, position: usize, now: Duration) {
         self.all[position].1.on_failure(now);
+        self.avoided_until[position] = now + AVOID_TIME;
         if self.preferred == Some(position) {
             self.preferred = None;
         }

@@ -67,6 +67,21 @@ impl ClientError {
         }
     }
 
+    /// The error to report if an earlier attempt of the call may have been applied: it never says "not accepted".
+    pub(crate) fn after_unknown(self, attempts: u32) -> ClientError {
+        match self {
+            ClientError::NotAccepted { failures, .. } => ClientError::Unknown { attempts, failures },
+            ClientError::Refused { endpoint, status, problem } if problem.fate == Fate::NotAccepted => {
+                let failures = vec![Failure { endpoint, kind: FailureKind::Problem(status, problem) }];
+                ClientError::Unknown { attempts, failures }
+            }
+            ClientError::Invalid(_)
+            | ClientError::Unknown { .. }
+            | ClientError::Refused { .. }
+            | ClientError::Malformed { .. } => self,
+        }
+    }
+
     /// Advice for the user.
     pub fn hint(&self) -> Option<String> {
         match self {

@@ -1,18 +1,20 @@
 //! Sends one HTTP request to one endpoint, enforces time and size limits, and classifies failures.
 //! Retries and the choice of the endpoint are in `client.rs`.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response};
 use quorate_api::header::{QUORATE_AGE_MS, QUORATE_LEADS};
 use quorate_api::problem::{Fate, Problem, ProblemCode};
+use tokio::time::{Instant, timeout_at};
 
 use crate::config::ClientConfig;
-use crate::connections::{Connections, Sender, deepest};
+use crate::connections::{Connections, deepest};
 use crate::endpoint::Endpoint;
 use crate::error::FailureKind;
 use crate::token::Token;
@@ -32,9 +34,22 @@ pub(crate) struct Call {
     pub(crate) repeatable: bool,
     /// Whether the client sends its remaining time as `?timeout=`. Some routes lack this parameter or give it another meaning.
     pub(crate) takes_timeout: bool,
+    /// Whether the node responds line by line, so that the beginning of a response is useful without the rest.
+    pub(crate) is_batch: bool,
+    /// How long the node may hold the request on purpose.
+    pub(crate) wait: Duration,
 }
 
 impl Call {
+    /// How much longer than usual a healthy node may be silent: the call's `wait`, and the time to upload what the node needs before it can respond.
+    pub(crate) fn expected_silence(&self) -> Duration {
+        let bytes = match self.is_batch {
+            true => self.body.split(|byte| *byte == b'\n').map(<[u8]>::len).max().unwrap_or(0),
+            false => self.body.len(),
+        };
+        self.wait + Duration::from_millis(bytes as u64 * 1_000 / SLOW_LINK_BYTES_PER_SECOND)
+    }
+
     /// Whether the call changes nothing. Then a lost answer does no harm.
     pub(crate) fn only_reads(&self) -> bool {
         self.method == Method::GET
@@ -64,7 +79,23 @@ pub(crate) struct RawAnswer {
     pub(crate) is_problem: bool,
     /// Whether the node leads; see [`QUORATE_LEADS`].
     pub(crate) leads: Option<bool>,
-    pub(crate) body: Bytes,
+    pub(crate) body: Vec<u8>,
+    /// Why `body` is incomplete. Only the response to a batch is returned in that state.
+    pub(crate) cut: Option<FailureKind>,
+}
+
+/// The time at which an attempt of a call last received a part of a successful response.
+#[derive(Debug, Default)]
+pub(crate) struct LastReceived(Mutex<Option<Instant>>);
+
+impl LastReceived {
+    pub(crate) fn get(&self) -> Option<Instant> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn touch(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
 }
 
 /// The connections of one client.
@@ -92,16 +123,21 @@ impl Exchange {
         endpoint: &Endpoint,
         call: &Call,
         times: Times,
+        last_received: &LastReceived,
     ) -> Result<RawAnswer, FailureKind> {
         let timeout = times.left.map_or(self.request_timeout, |left| left.min(self.request_timeout));
-        let answered = async {
-            let (response, sender) = self.connections(endpoint).send(self.request(call, times)?).await?;
-            self.read(endpoint, response, sender).await
-        };
-        match tokio::time::timeout(timeout, answered).await {
-            Ok(result) => result,
-            Err(_) => Err(FailureKind::TimedOut(timeout.as_micros().div_ceil(1_000).max(1))),
+        let deadline = Instant::now() + timeout;
+        let timed_out = |_| FailureKind::TimedOut(timeout.as_micros().div_ceil(1_000).max(1));
+        let sent = self.connections(endpoint).send(self.request(call, times)?);
+        let (response, sender) = timeout_at(deadline, sent).await.map_err(timed_out)??;
+        let mut answer = RawAnswer::new(endpoint, &response);
+        let read = self.read_body(response, &mut answer.body, last_received);
+        match timeout_at(deadline, read).await.map_err(timed_out).flatten() {
+            Ok(()) => self.connections(endpoint).keep(sender),
+            Err(kind) if call.is_batch && answer.status == 200 => answer.cut = Some(kind),
+            Err(kind) => return Err(kind),
         }
+        answer.unless_transient()
     }
 
     /// Sends a read request once. If the status is a success, returns the body as a stream.
@@ -117,7 +153,9 @@ impl Exchange {
             if response.status().is_success() {
                 return Ok(response.into_body());
             }
-            let RawAnswer { status, body, .. } = self.read(endpoint, response, sender).await?;
+            let (status, mut body) = (response.status().as_u16(), Vec::new());
+            self.read_body(response, &mut body, &LastReceived::default()).await?;
+            self.connections(endpoint).keep(sender);
             let problem = serde_json::from_slice::<Problem>(&body);
             Err(problem
                 .map_or(FailureKind::Status(status), |told| FailureKind::Problem(status, Box::new(told))))
@@ -142,37 +180,47 @@ impl Exchange {
         Ok(request)
     }
 
-    async fn read(
+    /// Appends the body of `response` to `body`. After an error or a cancellation, `body` holds what has arrived.
+    async fn read_body(
         &self,
-        endpoint: &Endpoint,
-        response: Response<Incoming>,
-        sender: Sender,
-    ) -> Result<RawAnswer, FailureKind> {
-        let status = response.status().as_u16();
-        let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let is_problem = content_type.is_some_and(|value| value.starts_with("application/problem+json"));
-        let leads = response.headers().get(QUORATE_LEADS).map(|leads| leads == "true");
-        let collected = Limited::new(response.into_body(), self.answer_bytes_max).collect().await;
-        let body = match collected {
-            Ok(body) => body.to_bytes(),
-            Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {
+        mut response: Response<Incoming>,
+        body: &mut Vec<u8>,
+        last_received: &LastReceived,
+    ) -> Result<(), FailureKind> {
+        while let Some(frame) = response.frame().await {
+            let frame = frame.map_err(|error| FailureKind::Broken(deepest(&error)))?;
+            let data = frame.into_data().unwrap_or_default();
+            if body.len() + data.len() > self.answer_bytes_max {
                 return Err(FailureKind::AnswerTooLarge(self.answer_bytes_max));
             }
-            Err(error) => return Err(FailureKind::Broken(deepest(&*error))),
-        };
-        self.connections(endpoint).keep(sender);
-        let endpoint = endpoint.authority().to_owned();
-        let answer = RawAnswer { endpoint, status, is_problem, leads, body };
-        match status {
-            429 | 500..=599 => answer.unless_transient(),
-            _ => Ok(answer),
+            body.extend_from_slice(&data);
+            if response.status().is_success() {
+                last_received.touch();
+            }
         }
+        Ok(())
     }
 }
 
 impl RawAnswer {
+    /// The head of `response`, with an empty body.
+    fn new(endpoint: &Endpoint, response: &Response<Incoming>) -> RawAnswer {
+        let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        RawAnswer {
+            endpoint: endpoint.authority().to_owned(),
+            status: response.status().as_u16(),
+            is_problem: content_type.is_some_and(|value| value.starts_with("application/problem+json")),
+            leads: response.headers().get(QUORATE_LEADS).map(|leads| leads == "true"),
+            body: Vec::new(),
+            cut: None,
+        }
+    }
+
     /// Turns the answer into a failure if a retry may help: the node cannot serve the call now, or the answer comes from a proxy.
     fn unless_transient(self) -> Result<RawAnswer, FailureKind> {
+        if !matches!(self.status, 429 | 500..=599) {
+            return Ok(self);
+        }
         let problem = match serde_json::from_slice::<Problem>(&self.body) {
             Ok(problem) if self.is_problem => problem,
             Ok(_) | Err(_) => return Err(FailureKind::Status(self.status)),
@@ -230,5 +278,7 @@ fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKin
         .map_err(|error| FailureKind::Unreachable(format!("the request cannot be written: {error}")))
 }
 
+/// The upload rate that the client assumes when it decides whether a node is silent for too long.
+const SLOW_LINK_BYTES_PER_SECOND: u64 = 256 << 10;
 /// The minimum time that is reserved for an answer to travel from the node to the client.
 const ANSWER_TIME_MIN: Duration = Duration::from_millis(50);

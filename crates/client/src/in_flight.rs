@@ -27,6 +27,11 @@ impl<'a> InFlight<'a> {
         self.attempts.is_empty()
     }
 
+    /// Whether an attempt waits for the endpoint at `position`.
+    pub(crate) fn contains(&self, position: usize) -> bool {
+        self.attempts.iter().any(|(asked, _)| *asked == position)
+    }
+
     /// Adds an HTTP request to the pending requests of this call. `position` is the index of the request's endpoint in the endpoint list.
     pub(crate) fn push(&mut self, position: usize, attempt: impl Future<Output = Ended> + Send + 'a) {
         self.attempts.push((position, Box::pin(attempt)));

@@ -24,11 +24,17 @@ export async function ask(path, body, patience = 10_000) {
   if (body === undefined) return send(path, { headers: headers() });
   const key = Array.from(crypto.getRandomValues(new Uint32Array(4)), (part) => part.toString(16)).join("-");
   const change = { method: "POST", headers: headers({ "Content-Type": "application/json", "Idempotency-Key": key }), body: JSON.stringify(body) };
+  let unknown = false;
   for (const begun = Date.now(); ; ) {
     try {
       return await send(path, change);
     } catch (error) {
-      if (!(error instanceof Missing) || Date.now() - begun > patience) throw error;
+      // An error without a fate has no response from the node. A later refusal says nothing about such an attempt.
+      unknown ||= (error.fate ?? "unknown") === "unknown";
+      if (!(error instanceof Missing) || Date.now() - begun > patience) {
+        if (unknown) error.message = `The change may have been applied. The last attempt failed: ${error.message}`;
+        throw error;
+      }
     }
     await pause(100);
   }
@@ -45,11 +51,11 @@ async function send(path, request) {
   const type = answer.headers.get("content-type") ?? "";
   if (!type.includes("json")) return text;
   const value = JSON.parse(text, exact);
-  if (answer.status === 401) throw new Refused(value.detail);
+  if (answer.status === 401) throw Object.assign(new Refused(value.detail), { fate: value.fate });
   if (!type.includes("problem")) return value;
   // Hide an error's hint if it suggests a GET request. Such a hint is meant for API clients, not for users of this page.
   const hint = value.hint.includes("`GET ") ? "" : ` ${value.hint}`;
-  throw new (PASSING.includes(value.code) ? Missing : Error)(`${value.detail}.${hint}`);
+  throw Object.assign(new (PASSING.includes(value.code) ? Missing : Error)(`${value.detail}.${hint}`), { fate: value.fate });
 }
 
 /** A reviver for `JSON.parse` that prevents the rounding of large 64-bit integers. It works only in browsers that have `JSON.rawJSON`. */

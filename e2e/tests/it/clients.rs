@@ -11,8 +11,11 @@ use quorate_api::feed::EventFilter;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::Take;
-use quorate_client::{ClientError, DefinitionFormat, ListQuery, RequestId, Watch, WriteOptions};
-use quorate_e2e::Cluster;
+use quorate_client::{
+    ClientConfig, ClientError, DefinitionFormat, Endpoint, ListQuery, RequestId, Watch, WriteOptions,
+};
+use quorate_e2e::fault::signal;
+use quorate_e2e::{Cluster, http_ok};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -37,13 +40,13 @@ fn folder(name: &str) -> PathBuf {
 }
 
 /// The client library under test: the Rust client in this process, or the Python or TypeScript client in a child process.
-enum Driver {
+pub(crate) enum Driver {
     Rust(quorate_client::Client, Option<Watch>),
     Other(Child, ChildStdin, BufReader<ChildStdout>),
 }
 
 impl Driver {
-    fn start(language: &str, endpoints: &str) -> Driver {
+    pub(crate) fn start(language: &str, endpoints: &str) -> Driver {
         let (program, script) = match language {
             "rust" => return Driver::Rust(connect_patiently(endpoints), None),
             "python" => ("python3", "driver.py"),
@@ -58,7 +61,7 @@ impl Driver {
     }
 
     /// Makes a call through the client. Returns the answer, or `{"code", "fate"}` for an error.
-    async fn ask(&mut self, call: &str, mut fields: Value) -> Value {
+    pub(crate) async fn ask(&mut self, call: &str, mut fields: Value) -> Value {
         let (_, stdin, stdout) = match self {
             Driver::Rust(client, watch) => return ask_rust(client, watch, call, &fields).await,
             Driver::Other(child, stdin, stdout) => (child, stdin, stdout),
@@ -86,12 +89,12 @@ fn told<T: Serialize>(answer: Result<T, ClientError>) -> Value {
     match answer {
         Ok(answer) => serde_json::to_value(answer).expect("it is JSON"),
         Err(ClientError::Refused { problem, .. }) => json!({ "code": problem.code, "fate": problem.fate }),
-        Err(error) => panic!("{error}"),
+        Err(error) => json!({ "detail": error.to_string(), "fate": error.fate() }),
     }
 }
 
 async fn ask_rust(
-    client: &quorate_client::Client,
+    client: &mut quorate_client::Client,
     watch: &mut Option<Watch>,
     call: &str,
     a: &Value,
@@ -102,6 +105,13 @@ async fn ask_rust(
     let options =
         WriteOptions { request_id: key.or_else(|| Some(RequestId::random())), ..WriteOptions::default() };
     match call {
+        "connect" => {
+            let endpoints = Endpoint::parse_list(&text("endpoints")).expect("addresses");
+            let call_timeout = a["timeout_ms"].as_u64().map(Duration::from_millis);
+            let config = ClientConfig { call_timeout, ..ClientConfig::new(endpoints) };
+            *client = quorate_client::Client::new(config).expect("a client");
+            Value::Null
+        }
         "apply" => told(client.apply(&machine, DefinitionFormat::Toml, text("definition")).await),
         "create" => {
             let create =
@@ -168,6 +178,45 @@ async fn the_typescript_client_works_although_the_leader_dies() {
 async fn check_client(language: &str) {
     let mut cluster = Cluster::start(3).expect("three servers start");
     behaves(&mut Driver::start(language, &cluster.endpoints()), &mut cluster).await;
+}
+
+/// Regression test: when the leader stopped during `propose_all`, the result was too short, or its items stood at the wrong lines.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3 and node"]
+async fn a_batch_has_one_result_for_each_line_although_the_leader_stops_or_pauses() {
+    for language in ["rust", "python", "typescript"] {
+        for fault in ["TERM", "STOP"] {
+            let cluster = Cluster::start(3).expect("three servers start");
+            let leader = cluster.leader().expect("a node leads");
+            let endpoints = [0, 1, 2].map(|step| cluster.endpoint((leader + step) % 3)).join(",");
+            let mut client = Driver::start(language, &endpoints);
+            // The lines of one instance are applied one after the other, so the batch lasts long enough for the fault.
+            let events = [None].into_iter().chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
+            let line = |event| {
+                (0..10).map(move |id| json!({ "machine": "lifecycle", "id": id.to_string(), "event": event }))
+            };
+            let lines: Vec<Value> = events.take(250).flat_map(line).collect();
+            let (api, pid) = (cluster.api(leader).to_owned(), cluster.pid(leader).expect("it runs"));
+            let injector = std::thread::spawn(move || {
+                while !http_ok(&api, "/v1/machines/lifecycle/instances/9") {
+                    std::thread::sleep(Duration::from_millis(2));
+                }
+                signal(pid, fault).expect("the leader runs");
+            });
+            let results = client.ask("propose_all", json!({ "lines": lines })).await;
+            let results = results.as_array().unwrap_or_else(|| panic!("{language}, {fault}: {results}"));
+            assert_eq!(results.len(), lines.len(), "{language}, {fault}");
+            for (number, (result, line)) in results.iter().zip(&lines).enumerate() {
+                let expected = (&line["event"], &json!(number / 10 + 1));
+                assert_eq!(
+                    (&result["event"], &result["revision"]),
+                    expected,
+                    "{language}, {fault}: {result}"
+                );
+            }
+            injector.join().expect("the signal was sent");
+        }
+    }
 }
 
 /// Runs the checks that the client of each language must pass.

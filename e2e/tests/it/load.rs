@@ -243,7 +243,12 @@ pub(crate) fn connect_patiently(endpoints: &str) -> Client {
 
 pub(crate) fn connect_with(endpoints: &str, retry: RetryPolicy) -> Client {
     let endpoints = Endpoint::parse_list(endpoints).expect("addresses");
-    let config = ClientConfig { request_timeout: ATTEMPT, retry, ..ClientConfig::new(endpoints) };
+    let config = ClientConfig {
+        request_timeout: ATTEMPT,
+        retry,
+        generate_keys: false,
+        ..ClientConfig::new(endpoints)
+    };
     Client::new(config).expect("a client")
 }
 

@@ -22,6 +22,7 @@ mod operations;
 mod proxy;
 mod queue;
 mod random;
+mod retries;
 mod shared;
 mod slow_link;
 mod stale;

@@ -2,6 +2,7 @@
 
 use quorate_api::meaning::Exit;
 use quorate_api::migration::{MigrationPlan, MigrationRow};
+use quorate_api::problem::Fate;
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -34,7 +35,14 @@ pub(crate) async fn migrate(context: &mut Context, machine: &str, dry_run: bool)
         let batch = match context.client.migrate(machine, cursor).await {
             Ok(batch) => batch,
             Err(error) => {
-                let failure = context.explain(Failure::of_write(error), machine).await;
+                // Do not say that nothing was changed if earlier batches have moved instances.
+                let failure = match moved > 0 && error.fate() == Fate::NotAccepted {
+                    true => Failure::new(
+                        Exit::Error,
+                        format!("stopped after {} instances: {}", number(moved), Failure::from(error).what),
+                    ),
+                    false => context.explain(Failure::of_write(error), machine).await,
+                };
                 return Err(
                     failure.hint("run the same command again: it continues with the remaining instances")
                 );

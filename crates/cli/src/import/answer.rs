@@ -1,7 +1,7 @@
 //! Builds and sends the requests of an import: one creation for each instance id, and one proposal for each row.
 //! Request ids are derived from the file's content, the machine and the row number, so a retried request is applied only once.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
@@ -37,6 +37,8 @@ pub(crate) struct Pulse {
     last_answer_ms: AtomicU64,
     /// The import fails after this time without any answer.
     patience: Duration,
+    /// Whether any row of this run was applied or may have been. From then on, the import never reports that nothing happened.
+    maybe_applied: AtomicBool,
 }
 
 impl Session {
@@ -62,7 +64,17 @@ impl Session {
         let mut places: Vec<usize> = (0..lines.len()).collect();
         loop {
             let sent = &lines;
-            let answers = self.insist(|client| async move { client.propose_all(sent).await }).await?;
+            let propose = |client: Client| async move {
+                let result = client.propose_all(sent).await;
+                let is_refused = |answer: &BatchAnswer| matches!(answer, BatchAnswer::Problem(problem) if problem.fate == Fate::NotAccepted);
+                let refused = result.as_ref().map_or_else(
+                    |error| error.fate() == Fate::NotAccepted,
+                    |answers| answers.iter().all(is_refused),
+                );
+                self.pulse.maybe_applied.fetch_or(!refused, Ordering::Relaxed);
+                result
+            };
+            let answers = self.insist(propose).await?;
             let answers = answers.ok_or_else(|| {
                 Failure::new(
                     Exit::Error,
@@ -169,7 +181,12 @@ impl Session {
 
 impl Pulse {
     pub(crate) fn new(patience: Duration) -> Pulse {
-        Pulse { started: Instant::now(), last_answer_ms: AtomicU64::new(0), patience }
+        Pulse {
+            started: Instant::now(),
+            last_answer_ms: AtomicU64::new(0),
+            patience,
+            maybe_applied: AtomicBool::new(false),
+        }
     }
 
     /// Returns the time since the cluster's last answer, if it is at least two seconds.
@@ -186,8 +203,9 @@ impl Pulse {
         let time = self.since_answer();
         if time >= self.patience {
             let what = format!("no answer for {} s: {error}", time.as_secs());
-            // The last request may have been applied. Repeating the import is still safe, because it uses the same request ids.
-            let exit = if error.fate() == Fate::Unknown { Exit::Unknown } else { Exit::Unavailable };
+            // Repeating the import is safe in both cases, because it uses the same request ids.
+            let unknown = error.fate() == Fate::Unknown || self.maybe_applied.load(Ordering::Relaxed);
+            let exit = if unknown { Exit::Unknown } else { Exit::Unavailable };
             return Err(Failure::new(exit, what));
         }
         Ok(())
@@ -207,22 +225,23 @@ impl Pulse {
 mod tests {
     use hyper::service::service_fn;
     use hyper_util::rt::TokioIo;
-    use quorate_client::{ClientConfig, Endpoint};
+    use quorate_client::{ClientConfig, Endpoint, RetryPolicy};
 
     use super::*;
 
-    #[tokio::test]
-    async fn only_failed_lines_are_sent_again_and_each_outcome_belongs_to_its_row() {
-        let rejected = r#"{"outcome":"rejected","code":"final","detail":"no","revision":7,"version":1}"#;
-        let first = r#"{"code":"forgotten"}
-            {"code":"overloaded","fate":"not_accepted"}"#;
+    /// Imports two rows through a server that sends `first` as its first response and `later` from then on.
+    async fn import(
+        first: &'static str,
+        later: &'static str,
+        patience: Duration,
+    ) -> Result<Vec<Option<LineOutcome>>, Failure> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
         tokio::spawn(async move {
             let requests = AtomicU64::new(0);
             let service = service_fn(|_| {
-                let body = if requests.fetch_add(1, Ordering::Relaxed) == 0 { first } else { rejected };
-                std::future::ready(hyper::Response::builder().body(body.to_owned()))
+                let body = if requests.fetch_add(1, Ordering::Relaxed) == 0 { first } else { later };
+                std::future::ready(hyper::Response::builder().body(format!("{body}\n")))
             });
             while let Ok((stream, _)) = listener.accept().await {
                 let _ = hyper::server::conn::http1::Builder::new()
@@ -230,13 +249,33 @@ mod tests {
                     .await;
             }
         });
-        let client = Client::new(ClientConfig::new(vec![endpoint])).unwrap();
-        let session =
-            Session { client, machine: "m".to_owned(), id: 1, pulse: Pulse::new(Duration::from_secs(180)) };
+        let retry = RetryPolicy::never();
+        let client = Client::new(ClientConfig { retry, ..ClientConfig::new(vec![endpoint]) }).unwrap();
+        let session = Session { client, machine: "m".to_owned(), id: 1, pulse: Pulse::new(patience) };
         let (id, propose) = ("a".to_owned(), Propose::default());
         let row = Row { number: 1, line: 1, id, creates: true, propose, cells: Vec::new() };
         let lines = vec![session.creation(&row, 0); 2];
-        let outcomes = session.answer(&[row.clone(), row], lines).await.unwrap();
+        session.answer(&[row.clone(), row], lines).await
+    }
+
+    #[tokio::test]
+    async fn only_failed_lines_are_sent_again_and_each_outcome_belongs_to_its_row() {
+        let rejected =
+            r#"{"line":1,"outcome":"rejected","code":"final","detail":"no","revision":7,"version":1}"#;
+        let first = r#"{"line":1,"code":"forgotten"}
+            {"line":2,"code":"overloaded","fate":"not_accepted"}"#;
+        let outcomes = import(first, rejected, Duration::from_secs(180)).await.unwrap();
         assert_eq!(outcomes, [None, Some(serde_json::from_str(rejected).unwrap())]);
+    }
+
+    /// Regression test: the exit code depended on the last attempt only, and said that nothing had happened.
+    #[tokio::test]
+    async fn an_import_that_gives_up_after_a_timeout_does_not_claim_that_nothing_happened() {
+        let timed_out = r#"{"line":1,"code":"timed_out","fate":"unknown"}
+            {"line":2,"code":"not_ready","fate":"not_accepted"}"#;
+        let refused = r#"{"line":1,"code":"no_leader","fate":"not_accepted"}
+            {"line":2,"code":"no_leader","fate":"not_accepted"}"#;
+        let failure = import(timed_out, refused, Duration::from_secs(1)).await.unwrap_err();
+        assert_eq!(failure.exit, Exit::Unknown, "{failure:?}");
     }
 }

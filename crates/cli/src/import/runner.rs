@@ -96,7 +96,12 @@ impl<'a> Runner<'a> {
             tokio::select! {
                 done = self.running.join_next() => {
                     let Some(done) = done else { return Ok(()) };
-                    let (rows, outcomes) = done.map_err(|error| Failure::new(Exit::Error, format!("a bug: {error}")))??;
+                    let done = done.map_err(|error| Failure::new(Exit::Error, format!("a bug: {error}")))?;
+                    let (rows, outcomes) = done.map_err(|failure| match failure.exit == Exit::Unavailable && !self.running.is_empty() {
+                        // Another batch is still in flight and may be applied.
+                        true => Failure { exit: Exit::Unknown, ..failure },
+                        false => failure,
+                    })?;
                     rows.into_iter().zip(outcomes).try_for_each(|(row, outcome)| self.settle(row, outcome))?;
                 }
                 _ = tick.tick() => progress.answered(self.counts.rows(), self.session.pulse.stalled()),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_api::batch::BatchLine;
+use quorate_api::batch::{BatchAnswer, BatchLine};
 use quorate_api::feed::EventFilter;
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Fate, Problem, ProblemCode};
@@ -45,6 +45,7 @@ fn config_of(addresses: &[SocketAddr]) -> ClientConfig {
     let mut config = ClientConfig { retry, ..ClientConfig::new(endpoints.collect()) };
     config.request_timeout = BOUND;
     config.answer_bytes_max = 1024;
+    config.generate_keys = false;
     config
 }
 
@@ -424,12 +425,35 @@ async fn a_batch_is_sent_again_only_if_each_line_has_a_key() {
         key: key.map(str::to_owned),
         ..BatchLine::default()
     };
-    let committed = format!("{}\n", COMMITTED.replace('\n', ""));
+    let committed = |line: u64| format!("{{\"line\":{line},{}\n", COMMITTED[1..].replace('\n', ""));
     for (key, requests) in [(Some("k2"), 2), (None, 1)] {
-        let fake = Fake::start(vec![Deed::HangUp, says(200, &committed.repeat(2))]).await;
+        let fake = Fake::start(vec![Deed::HangUp, says(200, &(committed(1) + &committed(2)))]).await;
         let told = client(&[&fake]).propose_all(&[line(Some("k1")), line(key)]).await;
         assert_eq!((fake.seen().len(), told.is_ok()), (requests, key.is_some()), "{told:?}");
     }
+    // After a cut, the line without a key is not sent again, and the next line of its instance must not overtake it.
+    let fake = Fake::start(vec![says(200, &committed(1)), says(200, &committed(1))]).await;
+    let other = BatchLine { id: "b".to_owned(), ..line(Some("k4")) };
+    let told = client(&[&fake]).propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other]).await;
+    let fates = told.expect("some lines have a response").into_iter().map(|answer| match answer {
+        BatchAnswer::Outcome(_) => Fate::Applied,
+        BatchAnswer::Problem(problem) => problem.fate,
+    });
+    assert_eq!(fates.collect::<Vec<_>>(), [Fate::Applied, Fate::Unknown, Fate::Unknown, Fate::Applied]);
+    assert!(fake.seen()[1].contains("k4") && !fake.seen()[1].contains("k3"), "{:?}", fake.seen());
+}
+
+#[tokio::test]
+async fn by_default_a_write_without_a_request_id_gets_a_key_for_its_retries() {
+    let fake = Fake::start(vec![Deed::HangUp, says(200, COMMITTED), says(200, COMMITTED)]).await;
+    let endpoints = Endpoint::parse_list(&fake.address.to_string()).expect("an address");
+    let client = Client::new(ClientConfig::new(endpoints)).expect("endpoints are given");
+    for _ in 0..2 {
+        client.propose("m", "a", &Propose::default(), &WriteOptions::default()).await.expect("a response");
+    }
+    let seen = fake.seen();
+    let key = |at: usize| seen[at].lines().find(|line| line.starts_with("idempotency-key:")).expect("a key");
+    assert!(key(0) == key(1) && key(1) != key(2), "{seen:?}");
 }
 
 /// An event of the feed as a server sends it.
@@ -505,9 +529,10 @@ async fn a_connection_is_used_again_and_no_request_is_written_twice() {
 #[tokio::test]
 async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer() {
     let answers = concat!(
-        r#"{"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1}"#,
+        r#"{"line":1,"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1}"#,
         "\n",
-        r#"{"code":"timed_out","detail":"late","hint":"retry","fate":"unknown"}"#
+        r#"{"line":2,"code":"timed_out","detail":"late","hint":"retry","fate":"unknown"}"#,
+        "\n",
     );
     let fake = Fake::start(vec![Deed::Keep(answers)]).await;
     let pipeline = client(&[&fake]).pipeline();

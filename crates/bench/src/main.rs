@@ -7,6 +7,7 @@ mod embedded;
 mod floor;
 mod machine;
 mod node;
+mod paused_leader;
 mod pressure;
 mod processes;
 mod production;
@@ -44,6 +45,7 @@ const EXAMPLES: &str = "Examples:
   quorate-bench embedded --window 1000 --bytes 256 --seconds 5
   quorate-bench embedded --sweep
   quorate-bench server --window 64 --json
+  quorate-bench paused-leader --rounds 10
   quorate-bench server --window 1024 --batch 64
   quorate-bench slow-follower --window 64 --seconds 2
   quorate-bench server --window 64 --production
@@ -65,6 +67,8 @@ enum What {
     SlowClients(Load),
     /// How much 1,000 readers of the change feed lower the throughput.
     Watchers(Load),
+    /// Pauses the leader with SIGSTOP, and measures when the Rust, Python and TypeScript clients resume. Needs `python3` and `node`.
+    PausedLeader(paused_leader::PausedLeaderArgs),
     /// Overloads a cluster, and measures how many proposals it refuses, how quickly it refuses them, and the memory use of the nodes.
     Overload(Load),
     /// Sends a day's volume of proposals within seconds. Checks that memory use does not keep growing, and that a restarted node answers quickly.
@@ -134,6 +138,12 @@ fn main() -> Result<()> {
         What::SlowFollower(load) => in_fresh_dir(&load, pressure::slow_follower),
         What::SlowClients(load) => in_fresh_dir(&load, slow_clients::measure),
         What::Watchers(load) => in_fresh_dir(&load, slow_clients::measure_watchers),
+        What::PausedLeader(args) => {
+            let dir = processes::fresh_dir(&args.dir)?;
+            let result = paused_leader::measure(&args, &dir);
+            std::fs::remove_dir_all(&dir)?;
+            result
+        }
         What::Day(load) => in_fresh_dir(&load, day::measure),
         What::Reads(load) => in_fresh_dir(&load, reads::measure),
         What::Replies(load) => in_fresh_dir(&load, replies::measure),

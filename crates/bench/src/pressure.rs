@@ -151,7 +151,7 @@ fn with_half_speed<T>(pid: u32, body: impl FnOnce() -> Result<T>) -> Result<T> {
     result
 }
 
-fn signal(pid: u32, signal: Signal) -> Result<()> {
+pub(crate) fn signal(pid: u32, signal: Signal) -> Result<()> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("a process id")?;
     kill_process(pid, signal).context("signalling a node")
 }

@@ -99,7 +99,7 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
     let (mut answers, mut latencies, mut sender) = (answers.into_inner(), Vec::new(), Some(sender));
     let mut next = ids.len();
     while let Some(answer) = answers.message().await? {
-        ensure!(answer.outcome == "committed", "{answer:?}");
+        ensure!(answer.outcome == "committed" && answer.line == latencies.len() as u64 + 1, "{answer:?}");
         let since = sent.pop_front().context("as many answers as lines")?;
         latencies.push(u32::try_from(since.elapsed().as_micros()).unwrap_or(u32::MAX));
         if let Some(open) = sender.take_if(|_| Instant::now() < end) {
@@ -110,6 +110,7 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
             sender = None;
         }
     }
+    ensure!(sent.is_empty(), "the stream ended with {} lines unanswered", sent.len());
     Ok(latencies)
 }
 
@@ -130,6 +131,8 @@ struct Line {
 struct Decided {
     #[prost(string, tag = "1")]
     outcome: String,
+    #[prost(uint64, tag = "22")]
+    line: u64,
 }
 
 impl Cluster {
@@ -144,6 +147,8 @@ impl Cluster {
         let client = |endpoints: &str| {
             let mut config = ClientConfig::new(Endpoint::parse_list(endpoints)?);
             config.tls.clone_from(&tls);
+            // The load exceeds the rate at which the cluster can keep idempotency keys.
+            config.generate_keys = false;
             Ok::<_, anyhow::Error>(Client::new(config)?)
         };
         let mut servers = Vec::new();
@@ -158,6 +163,12 @@ impl Cluster {
         let client = client(&addresses.join(","))?;
         let ids = create(&client, window).await?;
         Ok(Cluster { servers, addresses, client, ids })
+    }
+
+    /// The position of the leader in `addresses`, and its process id.
+    pub(crate) async fn leader(&self) -> Result<(usize, u32)> {
+        let leader = usize::try_from(self.client.cluster().await?.leader.context("a leader")?)? - 1;
+        Ok((leader, self.servers[leader].child.id()))
     }
 
     /// Sends proposals to all state machine instances without pause for `load.seconds`, and returns the results.

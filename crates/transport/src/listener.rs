@@ -268,13 +268,19 @@ where
     D: Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
 {
     let shared = door.shared.clone();
+    // An aborted connection keeps its socket until its task runs. Without this bound, a burst of connections could take the log's file descriptors.
+    let config = &shared.endpoint.config;
+    let sockets = Arc::new(Semaphore::new(config.handshakes_max + config.connections_max + 1));
     let work = async {
-        loop {
+        while let Ok(permit) = Arc::clone(&sockets).acquire_owned().await {
             match socket.accept().await {
                 Ok((stream, address)) => {
                     let (number, crowded_out) = shared.begin_handshake();
                     let connection = door.clone().connection(stream, number, crowded_out);
-                    task::spawn(&tasks, Task::Inbound { address }, connection);
+                    task::spawn(&tasks, Task::Inbound { address }, async move {
+                        connection.await;
+                        drop(permit);
+                    });
                 }
                 Err(error) => {
                     // Most likely the process has no free file descriptor. The pause gives other connections time to

@@ -11,35 +11,36 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::{Stream, Tls};
+use quorate_tls::{Holder, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::app::App;
 use crate::connection::{Access, Condition, Connection};
+use crate::connection_limit::{ConnectionLimit, Occupant};
+use crate::quota::ClientId;
 use crate::task::boxed;
 use crate::{admission, grpc};
 
-/// Accepts connections until `stopping` is cancelled. `connections` tracks the task of each connection.
+/// Accepts connections until `app.stopping` is cancelled. `connections` tracks the task of each connection.
 pub(crate) async fn accept(
     listener: TcpListener,
     tls: Option<Tls>,
     app: App,
-    stopping: CancellationToken,
+    max_connections: usize,
     connections: TaskTracker,
 ) {
-    let places = Arc::new(Semaphore::new(app.limits.connections_len_max));
+    let limit = ConnectionLimit::new(max_connections);
     let refusals = Arc::new(Semaphore::new(REFUSALS_LEN_MAX));
     let settings = Arc::new(protocol(&app));
-    loop {
-        let stream = tokio::select! {
-            () = stopping.cancelled() => return,
+    for number in 0.. {
+        let (stream, address) = tokio::select! {
+            () = app.stopping.cancelled() => return,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => stream,
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
                     // Pause before the next `accept`: if the process is out of file descriptors, an immediate retry would fail again.
@@ -48,23 +49,20 @@ pub(crate) async fn accept(
                 }
             },
         };
-        match Arc::clone(&places).try_acquire_owned() {
-            Ok(place) => {
-                let (tls, app) = (tls.clone(), app.clone());
-                let (settings, stopping) = (Arc::clone(&settings), stopping.clone());
+        match limit.admit(number, address.ip()).await {
+            Some(slot) => {
+                let (tls, app, settings) = (tls.clone(), app.clone(), Arc::clone(&settings));
                 connections.spawn(boxed(async move {
-                    let _place = place;
-                    if let Some((stream, certificate)) = encrypt(stream, tls.as_ref(), &app, &stopping).await
-                    {
-                        let refused = until_refused(tls, certificate.clone());
-                        tokio::select! {
-                            () = serve(stream, certificate, app, settings, stopping) => {}
-                            () = refused => {}
+                    tokio::select! {
+                        () = run(stream, tls, &app, &settings, &slot.occupant) => {}
+                        () = slot.occupant.evicted.cancelled() => {
+                            app.telemetry.connections_evicted.inc();
                         }
                     }
+                    drop(slot);
                 }));
             }
-            Err(_) => {
+            None => {
                 app.telemetry.connections_refused.inc();
                 // Tell the client that the server has too many connections. This HTTP 503 response is unencrypted, so skip it if clients use TLS.
                 if tls.is_none()
@@ -89,20 +87,58 @@ fn protocol(app: &App) -> auto::Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(app.limits.streams_len_max)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEAD_BYTES_MAX)
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     builder
 }
 
+/// The life of one accepted connection.
+async fn run(
+    stream: TcpStream,
+    tls: Option<Tls>,
+    app: &App,
+    protocol: &auto::Builder<TokioExecutor>,
+    occupant: &Occupant,
+) {
+    let Some((stream, access)) = encrypt(stream, tls.as_ref(), app).await else { return };
+    let state = Arc::new(Connection::new(Arc::clone(&app.budget), access.clone()));
+    if let Access::ByCertificate(Some(shown)) = &access {
+        state.identify(ClientId::Principal(match &shown.holder {
+            Holder::Node(id) => format!("node {id}").into(),
+            Holder::Client(name) => name.as_str().into(),
+        }));
+    }
+    let _ = occupant.connection.set(Arc::clone(&state));
+    let _counted = Counted::new(app);
+    tokio::select! {
+        () = serve(stream, state, occupant.source.clone(), app, protocol) => {}
+        () = until_refused(tls, access) => {}
+    }
+}
+
+/// Counts a connection in the metrics, however its task ends.
+struct Counted<'a>(&'a App);
+
+impl Counted<'_> {
+    fn new(app: &App) -> Counted<'_> {
+        app.telemetry.connections.inc();
+        Counted(app)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.telemetry.connections.dec();
+    }
+}
+
 /// Performs the TLS handshake if the server has certificates. `None` if the client does not complete the handshake in time, or has an invalid
 /// certificate.
-async fn encrypt(
-    stream: TcpStream,
-    tls: Option<&Tls>,
-    app: &App,
-    stopping: &CancellationToken,
-) -> Option<(Stream, Access)> {
+async fn encrypt(stream: TcpStream, tls: Option<&Tls>, app: &App) -> Option<(Stream, Access)> {
     let _ = stream.set_nodelay(true);
     let Some(tls) = tls else { return Some((Stream::Plain(stream), Access::Open)) };
     let greeting = async {
@@ -115,7 +151,7 @@ async fn encrypt(
         tls.accept_client(stream).await
     };
     tokio::select! {
-        () = stopping.cancelled() => None,
+        () = app.stopping.cancelled() => None,
         greeted = tokio::time::timeout(app.timeouts.header, greeting) => match greeted {
             Ok(Ok((stream, shown))) => Some((stream, Access::ByCertificate(shown))),
             Ok(Err(error)) => {
@@ -141,17 +177,19 @@ async fn until_refused(tls: Option<Tls>, access: Access) {
 /// Serves one connection until it is closed.
 async fn serve(
     stream: Stream,
-    access: Access,
-    app: App,
-    protocol: Arc<auto::Builder<TokioExecutor>>,
-    stopping: CancellationToken,
+    state: Arc<Connection>,
+    source: ClientId,
+    app: &App,
+    protocol: &auto::Builder<TokioExecutor>,
 ) {
-    app.telemetry.connections.inc();
-    let state = Arc::new(Connection::new(Arc::clone(&app.budget), access));
     let service = {
         let state = Arc::clone(&state);
         let app = app.clone();
         service_fn(move |request: hyper::Request<Incoming>| {
+            // Without TLS there are no credentials, so a complete request is all that tells a client from a silent socket.
+            if matches!(state.access, Access::Open) {
+                state.identify(source.clone());
+            }
             let (app, state, request) = (app.clone(), Arc::clone(&state), request.map(Body::new));
             async move {
                 Ok::<_, Infallible>(match grpc::is_grpc(request.headers()) {
@@ -163,7 +201,7 @@ async fn serve(
     };
     let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service));
     // Use a child cancellation token: polling the parent token at each wake-up would take a lock that all connections share.
-    let mut stopped = pin!(stopping.child_token().cancelled_owned());
+    let mut stopped = pin!(app.stopping.child_token().cancelled_owned());
     // Check periodically whether to close the connection: it is idle, or the client does not read its answer.
     // Incomplete request heads and HTTP/2 pings do not count as activity. One timer per connection is cheaper than one per request.
     let mut looks = tokio::time::interval(app.timeouts.header.min(app.timeouts.answer) / 4 + LOOK_PAUSE_MIN);
@@ -179,9 +217,13 @@ async fn serve(
             }
             () = &mut stopped, if !told => {
                 told = true;
+                looks = tokio::time::interval(SHUTDOWN_GRACE / 4);
+                looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+                looks.reset_after(SHUTDOWN_GRACE);
                 connection.as_mut().graceful_shutdown();
             }
             _ = looks.tick() => match state.condition(app.timeouts.header) {
+                _ if told && state.is_stalled(SHUTDOWN_GRACE) => break,
                 Condition::Used => was_idle = false,
                 Condition::Idle if was_idle => break,
                 Condition::Idle => {
@@ -195,7 +237,6 @@ async fn serve(
             },
         }
     }
-    app.telemetry.connections.dec();
 }
 
 /// Sends `answer` in plain text and closes the connection. Also drains the request: unread bytes would cause a TCP reset, which loses the answer.
@@ -228,6 +269,14 @@ const NEEDS_TLS: &str = concat!(
 );
 /// The largest head of a request, in bytes.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
+/// The HTTP/2 receive window of a connection: the request bytes that it can buffer before a handler reads them and charges them to the budget.
+const CONNECTION_WINDOW_BYTES: u32 = 256 << 10;
+/// The HTTP/2 receive window of a stream. It is smaller than that of the connection, so that one blocked batch does not block the other streams.
+const STREAM_WINDOW_BYTES: u32 = 128 << 10;
+/// An HTTP/2 stream takes no further response data while this much is unsent.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+/// How long a client may take during a shutdown to read the end of a stream, or to close an unused connection.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// When the server refuses a connection, it sends an error response. This is the maximum number of such responses in progress. Above this limit, the
 /// server closes the connection without a response.
 const REFUSALS_LEN_MAX: usize = 64;

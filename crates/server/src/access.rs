@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::http::request::Parts;
 use hyper::http::{HeaderMap, header};
@@ -19,40 +19,66 @@ use quorate_tls::{Holder, Shown};
 use crate::app::{App, within};
 use crate::call::read_path;
 use crate::caller::Caller;
-use crate::connection::Access;
+use crate::connection::{Access, Connection};
 use crate::problem::Failure;
+use crate::quota::ClientId;
+
+/// The result of [`authenticate`]. If a request carries a fresh one as an extension, [`authorize`] does not look the caller up again.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    caller: Caller,
+    /// Why the roles of a certificate could not be read.
+    unknown: Option<ReadError>,
+    at: Instant,
+}
+
+/// Finds the principal of a request, without checking a role. `None` if the server has no certificates.
+pub(crate) async fn authenticate(
+    app: &App,
+    connection: &Connection,
+    parts: &Parts,
+) -> Result<Option<Identity>, Failure> {
+    let Access::ByCertificate(shown) = &connection.access else { return Ok(None) };
+    let (caller, unknown) = identify(app, shown.as_ref(), &parts.headers).await.inspect_err(|failure| {
+        if failure.code() == ProblemCode::Unauthenticated {
+            app.access.audit.note(None, parts.method.as_str(), parts.uri.path(), false);
+        }
+    })?;
+    connection.identify(ClientId::Principal(caller.name.as_str().into()));
+    Ok(Some(Identity { caller, unknown, at: Instant::now() }))
+}
 
 /// Finds the principal of a request and checks its role. Adds the [`Caller`] to the request.
 /// `pattern` is the path pattern of the request's route.
 pub(crate) async fn authorize(
     app: &App,
-    access: &Access,
+    connection: &Connection,
     parts: &mut Parts,
     pattern: &'static str,
     role: Role,
 ) -> Result<(), Failure> {
-    let Access::ByCertificate(shown) = access else { return Ok(()) };
+    let identity = match parts.extensions.remove::<Identity>() {
+        Some(identity) if identity.at.elapsed() <= BODY_DELAY_UNCHECKED_MAX => Some(identity),
+        Some(_) | None => authenticate(app, connection, parts).await?,
+    };
+    let Some(Identity { caller, unknown, .. }) = identity else { return Ok(()) };
     let machine = match read_path(pattern, parts.uri.path()) {
         Ok(path) => path.into_iter().find(|(name, _)| *name == "machine").map(|(_, machine)| machine),
         // The URL path cannot be decoded, so a later step will refuse the request. The permission check below still runs, with an empty machine name.
         Err(_) => Some(String::new()),
     };
-    let identified = identify(app, shown.as_ref(), &parts.headers).await;
-    let name = identified.as_ref().ok().map(|(caller, _)| caller.name.clone());
-    let decided = identified.and_then(|(caller, unknown)| match unknown {
-        None if caller.may(role, machine.as_deref()) => Ok(caller),
+    let decided = match unknown {
+        None if caller.may(role, machine.as_deref()) => Ok(()),
         None => Err(forbidden(&caller, role, machine.as_deref())),
-        Some(_) if role == Role::Reader && DIAGNOSIS.contains(&pattern) => Ok(caller),
-        Some(error) => Err(Failure::read(&error)),
-    });
-    let refused = decided.as_ref().is_err_and(|failure| {
-        matches!(failure.code(), ProblemCode::Unauthenticated | ProblemCode::Forbidden)
-    });
-    if refused || (decided.is_ok() && role >= Role::Definer) {
+        Some(_) if role == Role::Reader && DIAGNOSIS.contains(&pattern) => Ok(()),
+        Some(error) => return Err(Failure::read(&error)),
+    };
+    if decided.is_err() || role >= Role::Definer {
         let (method, path) = (parts.method.as_str(), parts.uri.path());
-        app.access.audit.note(name.as_deref(), method, path, !refused);
+        app.access.audit.note(Some(&caller.name), method, path, decided.is_ok());
     }
-    parts.extensions.insert(Arc::new(decided?));
+    decided?;
+    parts.extensions.insert(Arc::new(caller));
     Ok(())
 }
 
@@ -121,31 +147,37 @@ pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     let confirmed_ms = rules.confirmed_ms.load(Ordering::Relaxed);
     let age = Duration::from_millis(now_ms.saturating_sub(confirmed_ms));
     if confirmed_ms > 0 && age < TABLE_AGE_MAX {
+        let _permit = rules.lookups.acquire().await;
         return app.node.read_stale(Registry::principals).await.map(|found| found.value);
     }
-    let current = within(Some(PATIENCE), app.node.read(Registry::principals)).await;
+    let read = async {
+        let _permit = rules.lookups.acquire().await;
+        app.node.read(Registry::principals).await
+    };
+    let current = within(Some(PATIENCE), read).await;
     let table = current.unwrap_or(Err(ReadError::TimedOut))?;
     // Record the start time of the read, not its end: the table of principals is known to be current only as of the start.
     rules.confirmed_ms.fetch_max(now_ms, Ordering::Relaxed);
     Ok(table)
 }
 
-/// Checks that the caller of a stream or of a slow request still has the roles that it had when the request began.
+/// Checks that the caller of a slow request still has the roles that it had when the request began.
 pub(crate) async fn recheck(app: &App, caller: Option<&Caller>) -> Result<(), Failure> {
     let Some(caller) = caller else { return Ok(()) };
+    let table = match caller.token {
+        Some(_) => table(app).await,
+        // Read the roles of a certificate from the local state, so that an election does not fail the request.
+        None => app.node.read_stale(Registry::principals).await.map(|found| found.value),
+    };
+    check_unchanged(app, &table.map_err(|error| Failure::read(&error))?, caller)
+}
+
+/// Checks that `table` gives `caller` the roles that it had when it authenticated.
+pub(crate) fn check_unchanged(app: &App, table: &Principals, caller: &Caller) -> Result<(), Failure> {
     let is_unchanged = match caller.token {
-        Some(token) => {
-            let table = table(app).await.map_err(|error| Failure::read(&error))?;
-            table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants)
-        }
+        Some(token) => table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants),
         None if caller.is_node() || app.access.operators.contains(&caller.name) => true,
-        None => {
-            // This caller authenticated with a certificate. Read its roles from the local state, without asking the leader. Otherwise an election
-            // could make this check fail and close the caller's stream.
-            let table = app.node.read_stale(Registry::principals).await;
-            let table = table.map_err(|error| Failure::read(&error))?.value;
-            certificate_grants(app, &table, &caller.name) == caller.grants
-        }
+        None => certificate_grants(app, table, &caller.name) == caller.grants,
     };
     let changed = || {
         let what = format!("{} was revoked, or has other roles now", caller.name);
@@ -214,6 +246,8 @@ const DIAGNOSIS: [&str; 3] = ["/v1/cluster", "/metrics", "/v1/access"];
 const SCHEME: &str = "Bearer ";
 /// How long a node uses its table of principals before it confirms with the leader that the table is current.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(1);
+/// If the body of a request takes longer than this to arrive, the server checks the caller's roles a second time.
+pub(crate) const BODY_DELAY_UNCHECKED_MAX: Duration = Duration::from_millis(100);
 /// A margin on top of `TABLE_AGE_MAX`, for nodes whose clocks run slower.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 /// The timeout for a linearizable read of the table of principals.

@@ -6,7 +6,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use axum_core::body::Body;
 use axum_core::extract::Request;
@@ -64,16 +64,13 @@ async fn admit(
     route: Option<&'static Route>,
     request: Request,
 ) -> Result<Response, Failure> {
-    if !exchange.grow(REQUEST_BYTES + head_bytes(&request)) {
-        return Err(overloaded());
-    }
-    app.hosts.check(&request)?;
+    check_head(app, exchange, &request)?;
     let (mut head, body) = request.into_parts();
     // A request for an unknown route needs the role reader, so an unauthenticated client is refused before it gets "not found".
     let (pattern, needs) = route.map_or(("", Some(Role::Reader)), |route| (route.path, route.needs));
     if let (Access::ByCertificate(_), Some(role)) = (&connection.access, needs) {
         // Boxing keeps this future small for requests that need no authorization.
-        Box::pin(access::authorize(app, &connection.access, &mut head, pattern, role)).await?;
+        Box::pin(access::authorize(app, connection, &mut head, pattern, role)).await?;
     }
     let route = route.ok_or_else(|| routes::missing(&head.method, &head.uri))?;
     let changes = route.method != "GET";
@@ -81,12 +78,19 @@ async fn admit(
         deliberate(&head.headers)?;
     }
     let mut call = Call::new(connection, pattern, head)?;
+    let permit = app.requests.acquire(call.client(), 1);
+    // Probes share their quota with all strangers, who must not make the node look dead. So each connection may always have one public request.
+    if permit.is_none() && (needs.is_some() || connection.open_requests() > 1) {
+        let hint = "try again later, with fewer requests at a time, or raise limits.max_requests";
+        return Err(Failure::new(ProblemCode::Overloaded, "too many requests in progress", hint));
+    }
     let answering = match route.handler {
         Handler::Whole(handler) => {
             let admitted = Instant::now();
-            call.read_body(body, app.limits.body_bytes_max, app.timeouts.body).await?;
+            let max_bytes = needs.map_or(PUBLIC_BODY_BYTES_MAX, |_| app.limits.body_bytes_max);
+            call.read_body(body, max_bytes, app.timeouts.body).await?;
             // A client could delay the body of its request on purpose, to act after its roles were revoked.
-            if admitted.elapsed() > BODY_DELAY_UNCHECKED_MAX {
+            if admitted.elapsed() > access::BODY_DELAY_UNCHECKED_MAX {
                 Box::pin(access::recheck(app, call.caller.as_deref())).await?;
             }
             handler(app.clone(), call)
@@ -100,6 +104,14 @@ async fn admit(
         response.headers_mut().insert(const { HeaderName::from_static(QUORATE_LEADS) }, leads);
     }
     Ok(response)
+}
+
+/// The first check of every HTTP request and gRPC call: reserves memory for its head, and checks its host name.
+pub(crate) fn check_head(app: &App, exchange: &mut Exchange, request: &Request) -> Result<(), Failure> {
+    if !exchange.grow(REQUEST_BYTES + head_bytes(request)) {
+        return Err(overloaded());
+    }
+    app.hosts.check(request)
 }
 
 /// Charges the size of the response to the server's memory budget until the response has been written to the connection.
@@ -151,5 +163,5 @@ fn head_bytes(request: &Request) -> usize {
 
 /// The estimated memory for handling one request, in bytes, without its head and body.
 const REQUEST_BYTES: usize = 2_048;
-/// If the body of a request takes longer than this to arrive, the server checks the caller's roles a second time.
-const BODY_DELAY_UNCHECKED_MAX: Duration = Duration::from_millis(100);
+/// The largest body or gRPC message of a request that needs no credentials.
+pub(crate) const PUBLIC_BODY_BYTES_MAX: usize = 4 << 10;

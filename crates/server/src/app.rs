@@ -1,6 +1,7 @@
 //! The state that all handlers share: the node, the settings and the metrics. Also the helpers to propose and to read.
 
-use std::sync::{Arc, OnceLock};
+use std::pin::pin;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use axum_core::response::{IntoResponse, Response};
@@ -12,16 +13,17 @@ use quorate_api::outcome::Rejection;
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{Command, QueryError, Registry, Rejected, Reply};
 use serde::Serialize;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::call::{Call, Consistency, WriteHeaders};
 use crate::config::{HookSettings, LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
-use crate::connection::Budget;
 use crate::hub::Hub;
+use crate::interrupt::{self, Interrupt, Interrupts};
 use crate::problem::{Failure, json};
 use crate::proto::Others;
+use crate::quota::{FairLock, Permit, Quota, Turn};
 use crate::rules::{Hosts, Rules};
+use crate::task::boxed;
 use crate::telemetry::Telemetry;
 use crate::traces::Tracer;
 use crate::translate;
@@ -39,6 +41,28 @@ impl std::ops::Deref for App {
     }
 }
 
+/// A handle that does not keep the [`App`] alive.
+pub(crate) struct WeakApp(Weak<AppState>);
+
+impl WeakApp {
+    pub(crate) fn upgrade(&self) -> Option<App> {
+        self.0.upgrade().map(App)
+    }
+}
+
+/// A proposal that was sent to the node. It counts against its client's share until it is dropped.
+pub(crate) struct Submitted {
+    pending: Pending<Reply>,
+    _permit: Option<Permit>,
+}
+
+impl Submitted {
+    /// See [`Pending::answer`].
+    pub(crate) async fn answer(&mut self) -> Result<Proposed<Reply>, ProposeError> {
+        self.pending.answer().await
+    }
+}
+
 /// The shared data behind an [`App`] handle.
 pub(crate) struct AppState {
     pub(crate) node: Node<Registry>,
@@ -50,10 +74,18 @@ pub(crate) struct AppState {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) hosts: Hosts,
     pub(crate) access: Rules,
-    pub(crate) budget: Arc<Budget>,
+    /// The memory for requests and unread responses, in bytes.
+    pub(crate) budget: Arc<Quota>,
+    /// The requests whose handler is running.
+    pub(crate) requests: Arc<Quota>,
+    /// The requests that wait or stream.
+    pub(crate) waiting_requests: Arc<Quota>,
+    /// The node's capacity for pending proposals, in bytes.
+    proposals: Arc<Quota>,
+    pub(crate) interrupts: Interrupts,
     pub(crate) tracer: Tracer,
     /// Makes expensive requests, such as long lists, run one at a time, so that they do not starve small requests.
-    pub(crate) large: Semaphore,
+    pub(crate) large: FairLock,
     /// The queues of `take` requests that wait for an instance.
     pub(crate) lines: Lines,
     /// Distributes new events to the readers of the feed.
@@ -63,7 +95,7 @@ pub(crate) struct AppState {
     pub(crate) hooks: HookSettings,
     /// The gRPC health and reflection services, started at the first gRPC request.
     pub(crate) grpc: OnceLock<Others>,
-    /// Ends streamed answers when the server stops.
+    /// Cancelled when the server begins to shut down.
     pub(crate) stopping: CancellationToken,
 }
 
@@ -90,7 +122,7 @@ impl App {
     }
 
     pub(crate) fn new(node: Node<Registry>, config: &ServerConfig) -> App {
-        App(Arc::new(AppState {
+        let app = App(Arc::new(AppState {
             telemetry: Arc::new(Telemetry::new(&node)),
             node,
             members: config.cluster.members.clone(),
@@ -99,16 +131,36 @@ impl App {
             timeouts: config.timeouts.clone(),
             hosts: Hosts::of(config),
             access: Rules::new(config.operators.clone()),
-            budget: Arc::new(Budget::new(config.limits.http_bytes_max)),
+            budget: Quota::new(config.limits.http_bytes_max),
+            requests: Quota::new(config.limits.max_requests),
+            waiting_requests: Quota::new(config.limits.max_waiting_requests),
+            proposals: Quota::new(config.replication.pending_bytes_max),
+            interrupts: Interrupts::default(),
             tracer: Tracer::new(config.traces.clone()),
-            large: Semaphore::new(1),
+            large: FairLock::default(),
             lines: Lines::default(),
             hub: Arc::default(),
             feed_word: OnceLock::new(),
             hooks: config.hooks.clone(),
             grpc: OnceLock::new(),
             stopping: CancellationToken::new(),
-        }))
+        }));
+        let (monitor, stopping) = (interrupt::monitor(WeakApp(Arc::downgrade(&app.0))), app.stopping.clone());
+        tokio::spawn(boxed(async move {
+            stopping.run_until_cancelled(monitor).await;
+        }));
+        app
+    }
+
+    /// Waits for the turn to do expensive work. Move a clone of it into that work, which goes on if the client cancels its request.
+    pub(crate) async fn turn(&self, call: &Call) -> Result<Turn, Failure> {
+        let mut turn = pin!(self.large.lock(call.client()));
+        tokio::select! {
+            biased;
+            turn = &mut turn => return Ok(turn),
+            () = std::future::ready(()) => {}
+        }
+        Interrupt::register(self, call)?.guard(turn).await
     }
 
     /// Sends a command to the node.
@@ -118,14 +170,20 @@ impl App {
         command: Command,
         explain: bool,
         timeout: Option<Duration>,
-    ) -> Result<Pending<Reply>, ProposeError> {
-        let WriteHeaders { request_id, age, actor, trace } = headers;
+    ) -> Result<Submitted, ProposeError> {
+        let WriteHeaders { request_id, age, actor, trace, client, bytes } = headers;
+        // The minimum charge makes this one quota cover the node's limit on the number of proposals too.
+        let capacity = self.proposals.capacity();
+        let charge = bytes.clamp(capacity / NODE_PENDING_LEN_MAX, capacity);
+        let permit =
+            client.map(|client| self.proposals.acquire(client, charge).ok_or(ProposeError::Overloaded));
+        let permit = permit.transpose()?;
         let traced = trace.filter(|trace| trace.is_exported);
         let (trace, baggage) =
             traced.map_or((None, None), |traced| (Some(traced.traceparent()), traced.baggage.clone()));
         let records = explain || trace.is_some();
         let proposal = Proposal { command, request_id, age, actor, trace, baggage, explain: records };
-        self.node.begin(proposal, timeout)
+        Ok(Submitted { pending: self.node.begin(proposal, timeout)?, _permit: permit })
     }
 
     /// Proposes a command and waits for the answer, at most for `timeout`.
@@ -246,6 +304,9 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The number of pending proposals that a node accepts (`pending_len_max` in `docs/limits.md`).
+const NODE_PENDING_LEN_MAX: usize = 65_536;
+
 /// How long a handler waits beyond a proposal's timeout, so that the node can report the timeout itself.
 const NODE_SLACK: Duration = Duration::from_millis(500);
 
@@ -299,3 +360,28 @@ pub(crate) async fn within<T>(timeout: Option<Duration>, work: impl Future<Outpu
 
 /// How long a request waits for the cluster to reach the required feature level.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use quorate::ProposeError;
+    use quorate_machine::Command;
+
+    use super::{Duration, WriteHeaders};
+    use crate::quota::ClientId;
+    use crate::routes::tests::Guarded;
+
+    #[tokio::test]
+    async fn one_principal_gets_half_of_the_pending_proposals() {
+        let guarded = Guarded::start(&[], 4).await;
+        let begin = |name: &str| {
+            let (client, age) = (Some(ClientId::Principal(name.into())), Duration::ZERO);
+            let headers =
+                WriteHeaders { request_id: None, age, actor: None, trace: None, client, bytes: 1 << 20 };
+            let command = Command::Create { machine: "lifecycle".into(), id: name.into(), context: None };
+            guarded.app.begin(headers, command, false, None)
+        };
+        let _pending: Vec<_> = (0..32).map(|_| begin("ann").unwrap()).collect();
+        assert!(matches!(begin("ann"), Err(ProposeError::Overloaded)));
+        begin("bob").unwrap().answer().await.unwrap();
+    }
+}

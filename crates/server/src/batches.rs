@@ -4,6 +4,7 @@
 use std::io;
 use std::mem::take;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum_core::body::Body;
 use axum_core::response::Response;
@@ -16,13 +17,14 @@ use tokio::sync::mpsc;
 use crate::app::{App, within};
 use crate::call::{Call, overloaded, read_json};
 use crate::connection::{Connection, Held};
+use crate::interrupt::Interrupt;
 use crate::lines::{Answers, Intake, lines};
 use crate::problem::Failure;
 use crate::stream::Parts;
 use crate::task::boxed;
 
 /// Handles `POST /v1/proposals`: a stream of proposals and creations.
-pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn submit(app: App, call: Call, mut body: Body) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     if call.media_type().as_deref() != Some(MEDIA_TYPE) {
         return Err(Failure::new(
@@ -31,18 +33,26 @@ pub(crate) async fn submit(app: App, call: Call, body: Body) -> Result<Response,
             "send the header `Content-Type: application/x-ndjson`",
         ));
     }
-    let (intake, answers) = lines(&app, &call)?;
+    let interrupt = Interrupt::register(&app, &call)?;
+    let (mut intake, answers) = lines(&app, &call, interrupt.clone())?;
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
     let exchange = Some(call.connection.begin());
     let patience = app.timeouts.answer;
     // The reader task and the writer task cannot leak: both end when the client's connection closes.
-    tokio::spawn(boxed(read(app, body, call.connection, intake)));
+    tokio::spawn(boxed(async move {
+        if let Err(reason) = interrupt.guard(read(app, &mut body, call.connection, &mut intake)).await {
+            intake.finish(Err(reason));
+            drop(intake);
+            // Closing a socket with unread data resets the connection, and the client could lose the reason.
+            within(Some(LINGER), async { while let Some(Ok(_)) = body.frame().await {} }).await;
+        }
+    }));
     tokio::spawn(boxed(write(answers, sender)));
     Ok(Parts { parts, left: None, exchange, patience }.answer(MEDIA_TYPE))
 }
 
 /// Splits the body into lines.
-async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake: Intake) {
+async fn read(app: App, body: &mut Body, connection: Arc<Connection>, intake: &mut Intake) {
     let (mut unread, line_bytes_max) = (BytesMut::new(), app.limits.body_bytes_max);
     let (mut held, mut is_skipping) = (connection.hold(), false);
     // The number of the line that begins in `unread`.
@@ -50,10 +60,7 @@ async fn read(app: App, mut body: Body, connection: Arc<Connection>, mut intake:
     loop {
         // The timeout applies only within a line: a client may pause between two lines.
         let patience = (!unread.is_empty()).then_some(app.timeouts.body);
-        let frame = tokio::select! {
-            frame = within(patience, body.frame()) => frame,
-            () = app.stopping.cancelled() => return,
-        };
+        let frame = within(patience, body.frame()).await;
         let before = unread.len();
         let is_last = match frame {
             Some(Some(Ok(frame))) => {
@@ -159,6 +166,8 @@ async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
 pub(crate) const MEDIA_TYPE: &str = "application/x-ndjson";
 /// The server parses the lines of a batch request in groups, and sends each group to the node. This is the maximum number of lines in a group.
 const LINES_TOGETHER_MAX: usize = 256;
+/// How long the rest of an interrupted request is read and discarded.
+const LINGER: Duration = Duration::from_secs(1);
 /// The maximum number of response chunks that are buffered for the client.
 const PARTS_LEN_MAX: usize = 4;
 /// Buffered answers are sent when they reach this size in bytes, even if more answers are ready.

@@ -25,6 +25,7 @@ use serde::de::DeserializeOwned;
 use crate::caller::Caller;
 use crate::connection::{Connection, Held};
 use crate::problem::Failure;
+use crate::quota::ClientId;
 use crate::traces::RequestTrace;
 
 /// A parsed HTTP request, as the handlers receive it.
@@ -63,6 +64,10 @@ pub(crate) struct WriteHeaders {
     pub(crate) actor: Option<String>,
     /// The trace of the request.
     pub(crate) trace: Option<Arc<RequestTrace>>,
+    /// The client whose share of the pending proposals the write uses. `None` for the server's own writes.
+    pub(crate) client: Option<ClientId>,
+    /// The size of the request, as an estimate for the size of its command.
+    pub(crate) bytes: usize,
 }
 
 impl Call {
@@ -82,6 +87,14 @@ impl Call {
             held: connection.hold(),
             connection: Arc::clone(connection),
         })
+    }
+
+    /// The client whose share of the server's resources this request uses.
+    pub(crate) fn client(&self) -> ClientId {
+        match &self.caller {
+            Some(caller) => ClientId::Principal(caller.name.as_str().into()),
+            None => self.connection.client(),
+        }
     }
 
     /// Reads the whole body. Memory is taken only for bytes that have arrived, not for the announced length.
@@ -269,7 +282,14 @@ impl Call {
             None => (request_id, actor.map(str::to_owned)),
             Some(caller) => (request_id.map(|id| caller.own_request(id)), Some(caller.actor(actor)?)),
         };
-        Ok(WriteHeaders { request_id, age: Duration::from_millis(age_ms), actor, trace: self.trace.clone() })
+        Ok(WriteHeaders {
+            request_id,
+            age: Duration::from_millis(age_ms),
+            actor,
+            trace: self.trace.clone(),
+            client: Some(self.client()),
+            bytes: self.body.len(),
+        })
     }
 
     /// Refuses a caller that lacks the `operator` role for `machine`. `what` describes the request in the error message.
@@ -437,12 +457,13 @@ const LIMIT_MAX: usize = 1_000;
 #[cfg(test)]
 mod tests {
     use super::{Arc, Call, Connection, Duration, TIMEOUT_MAX};
-    use crate::connection::{Access, Budget};
+    use crate::connection::Access;
+    use crate::quota::Quota;
 
     /// Regression test: the one-hour cap for timeouts was also applied to the filter `older_than`, so `30d` acted like `1h`.
     #[test]
     fn only_the_time_to_wait_is_limited() {
-        let connection = Arc::new(Connection::new(Arc::new(Budget::new(0)), Access::Open));
+        let connection = Arc::new(Connection::new(Quota::new(0), Access::Open));
         let (head, ()) = hyper::Request::get("/?older_than=30d&timeout=30d").body(()).unwrap().into_parts();
         let call = Call::new(&connection, "/", head).ok().unwrap();
         assert_eq!(call.duration("older_than").ok(), Some(Some(Duration::from_secs(30 * 86_400))));

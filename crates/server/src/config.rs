@@ -109,7 +109,8 @@ pub struct AdvertiseSettings {
 /// The limits of the HTTP interface.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LimitSettings {
-    /// The maximum number of open client connections. A further connection gets status 503 and is closed.
+    /// The maximum number of open client connections. It is lowered if the limit on open files is too small. A further connection
+    /// replaces an unauthenticated or idle one, or one of a client that has very many; otherwise it is refused.
     pub connections_len_max: usize,
     /// The maximum number of open requests on one HTTP/2 connection. A further request waits in the client.
     pub streams_len_max: u32,
@@ -117,6 +118,11 @@ pub struct LimitSettings {
     pub body_bytes_max: usize,
     /// The maximum memory of all open requests and of answers that clients have not read yet, in bytes. A further request gets status 429.
     pub http_bytes_max: usize,
+    /// The maximum number of requests in progress. One client gets at most half of them; a further request gets status 429.
+    pub max_requests: usize,
+    /// The maximum number of requests that wait or stream, such as watches, batches and waiting takes. One client gets at most half of them; a
+    /// further request gets status 429.
+    pub max_waiting_requests: usize,
 }
 
 /// The timeouts of the HTTP interface.
@@ -224,6 +230,8 @@ impl Default for ServerConfig {
                 streams_len_max: 256,
                 body_bytes_max: 2 << 20,
                 http_bytes_max: 256 << 20,
+                max_requests: 32_768,
+                max_waiting_requests: 16_384,
             },
             timeouts: TimeoutSettings {
                 header: Duration::from_secs(30),
@@ -357,7 +365,7 @@ impl ServerConfig {
                 faults.push(format!("{key}: {what}"));
             }
         }
-        // One connection may get only about half of `http_bytes_max`. The largest request body must fit into that half, with a margin.
+        // One connection may get only about a third of `http_bytes_max`. The largest request body must fit into that, with a margin.
         if self.limits.http_bytes_max / 4 < self.limits.body_bytes_max {
             faults.push(
                 "limits.http_bytes_max: it must be at least four times limits.body_bytes_max".to_owned(),

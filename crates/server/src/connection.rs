@@ -1,30 +1,23 @@
 //! Counts the memory that clients use: the received part of requests, and answers that were not read yet.
 //!
-//! Each connection has a few KiB of its own, so that a small request always has memory. Further memory comes from a budget that all connections
-//! share. **A connection that holds N bytes of the budget may take more only if at least N bytes remain free afterwards.** So a connection that grows
-//! in small steps gets at most about half of the budget.
+//! Each connection has a few KiB of its own, so that a small request always has memory. Further memory comes from the client's share of a
+//! [`Quota`]. A connection must also leave as much free as it holds itself, so that it cannot starve the other connections of its client.
 //!
 //! The server closes a connection if it is idle, or if its client does not read an answer in time.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_tls::Shown;
 
-/// The memory that all connections share.
-#[derive(Debug)]
-pub(crate) struct Budget {
-    bytes_max: usize,
-    taken: AtomicUsize,
-}
+use crate::quota::{ClientId, Permit, Quota};
 
 /// One connection of a client.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    budget: Arc<Budget>,
+    budget: Arc<Quota>,
     /// Whether the client must authenticate, and the certificate that it presented, if any.
     pub(crate) access: Access,
     state: Mutex<State>,
@@ -42,21 +35,34 @@ pub(crate) enum Access {
 /// The state of a connection.
 #[derive(Debug)]
 struct State {
-    /// The bytes of memory that this connection has reserved. Invariant: the part above `OWN_BYTES` is counted in the `Budget` that all connections share.
-    held: usize,
+    /// The client that last authenticated on this connection.
+    client: ClientId,
+    /// The reserved part of the connection's own memory. Invariant: at most `OWN_BYTES`.
+    own: usize,
+    /// The bytes that this connection holds of the shared budget.
+    shared: usize,
     /// The number for the next exchange (a request with its answer).
     next: u64,
-    /// Maps each unfinished request (by its number) to the deadline by which the client must read the answer. `None`: nothing to read yet.
-    open: BTreeMap<u64, Option<Instant>>,
+    /// Maps each unfinished request (by its number) to the response data that the client has yet to read. `None`: nothing to read yet.
+    open: BTreeMap<u64, Option<Unread>>,
     /// The time at which the last request on the connection ended.
     idle_since: Instant,
+}
+
+/// Response data that waits for the client.
+#[derive(Copy, Clone, Debug)]
+struct Unread {
+    since: Instant,
+    timeout: Duration,
+    is_stream: bool,
 }
 
 /// A reservation in the memory budget of a connection. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct Held {
     connection: Arc<Connection>,
-    bytes: usize,
+    own: usize,
+    shared: Option<Permit>,
 }
 
 /// Tracks one open HTTP request and its reserved memory. A request is open from the arrival of its headers until its answer is written.
@@ -77,33 +83,53 @@ pub(crate) enum Condition {
     Unread,
 }
 
-impl Budget {
-    /// Creates a memory budget of `bytes_max` bytes, which all client connections share.
-    pub(crate) fn new(bytes_max: usize) -> Budget {
-        Budget { bytes_max, taken: AtomicUsize::new(0) }
-    }
-
-    /// Reserves `bytes` from the shared memory budget, for a connection that already holds `has` bytes.
-    /// Returns false if less than `has` bytes would stay free. This rule leaves memory for other connections.
-    fn take(&self, has: usize, bytes: usize) -> bool {
-        let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
-            let wanted = has.saturating_add(bytes);
-            (bytes == 0 || wanted <= self.bytes_max.saturating_sub(taken)).then(|| taken + bytes)
-        });
-        taken.is_ok()
-    }
-}
-
 impl Connection {
     /// The state of a new connection.
-    pub(crate) fn new(budget: Arc<Budget>, access: Access) -> Connection {
-        let state = State { held: 0, next: 0, open: BTreeMap::new(), idle_since: Instant::now() };
+    pub(crate) fn new(budget: Arc<Quota>, access: Access) -> Connection {
+        let state = State {
+            client: ClientId::Anonymous,
+            own: 0,
+            shared: 0,
+            next: 0,
+            open: BTreeMap::new(),
+            idle_since: Instant::now(),
+        };
         Connection { budget, access, state: Mutex::new(state) }
+    }
+
+    /// Records who uses this connection. The connection and its further memory count against that client's share.
+    pub(crate) fn identify(&self, client: ClientId) {
+        self.state().client = client;
+    }
+
+    pub(crate) fn client(&self) -> ClientId {
+        self.state().client.clone()
+    }
+
+    pub(crate) fn open_requests(&self) -> usize {
+        self.state().open.len()
+    }
+
+    /// When the last request ended. `None` while a request is open.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        let state = self.state();
+        state.open.is_empty().then_some(state.idle_since)
+    }
+
+    /// Whether the connection has been idle, or its client has not read a stream, for `grace`.
+    pub(crate) fn is_stalled(&self, grace: Duration) -> bool {
+        self.idle_since().is_some_and(|since| since.elapsed() >= grace)
+            || self
+                .state()
+                .open
+                .values()
+                .flatten()
+                .any(|data| data.is_stream && data.since.elapsed() >= grace)
     }
 
     /// Creates a memory reservation for this connection's requests and answers. The reservation starts at 0 bytes.
     pub(crate) fn hold(self: &Arc<Self>) -> Held {
-        Held { connection: Arc::clone(self), bytes: 0 }
+        Held { connection: Arc::clone(self), own: 0, shared: None }
     }
 
     /// Registers a new request as open until its answer is written.
@@ -120,7 +146,7 @@ impl Connection {
     /// answer in time.
     pub(crate) fn condition(&self, idle_max: Duration) -> Condition {
         let (state, now) = (self.state(), Instant::now());
-        if state.open.values().flatten().any(|deadline| *deadline <= now) {
+        if state.open.values().flatten().any(|data| now.duration_since(data.since) >= data.timeout) {
             Condition::Unread
         } else if state.open.is_empty() && now.duration_since(state.idle_since) >= idle_max {
             Condition::Idle
@@ -140,36 +166,38 @@ impl Held {
     #[must_use]
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         let mut state = self.connection.state();
-        let (has, wanted) = (shared(state.held), shared(state.held + bytes));
-        if !self.connection.budget.take(has, wanted - has) {
-            return false;
+        let own = bytes.min(OWN_BYTES - state.own);
+        if own < bytes {
+            let permit =
+                self.shared.get_or_insert_with(|| self.connection.budget.permit(state.client.clone()));
+            if !permit.grow(bytes - own, state.shared) {
+                return false;
+            }
         }
-        state.held += bytes;
-        self.bytes += bytes;
+        state.own += own;
+        state.shared += bytes - own;
+        self.own += own;
         true
     }
-}
 
-impl Held {
+    /// The size of the reservation.
+    pub(crate) fn bytes(&self) -> usize {
+        self.own + self.shared.as_ref().map_or(0, Permit::amount)
+    }
+
     /// Grows the reservation to at least `bytes` in total. Returns false if the memory budget does not allow it.
     #[must_use]
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
-        self.grow(bytes.saturating_sub(self.bytes))
+        self.grow(bytes.saturating_sub(self.bytes()))
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
         let mut state = self.connection.state();
-        let had = shared(state.held);
-        state.held -= self.bytes;
-        self.connection.budget.taken.fetch_sub(had - shared(state.held), Ordering::Relaxed);
+        state.own -= self.own;
+        state.shared -= self.bytes() - self.own;
     }
-}
-
-/// The part of a connection's memory that exceeds `OWN_BYTES`, and so counts against the shared budget.
-fn shared(held: usize) -> usize {
-    held.saturating_sub(OWN_BYTES)
 }
 
 impl Exchange {
@@ -179,17 +207,31 @@ impl Exchange {
         self.held.grow(bytes)
     }
 
+    pub(crate) fn connection(&self) -> &Arc<Connection> {
+        &self.held.connection
+    }
+
     /// Sets or removes the time limit for the client to read the next chunk of a streamed answer.
-    pub(crate) fn expect_reading(&self, patience: Option<Duration>) {
-        let deadline = patience.and_then(|patience| Instant::now().checked_add(patience));
-        self.held.connection.state().open.insert(self.number, deadline);
+    pub(crate) fn expect_reading(&self, timeout: Option<Duration>) {
+        self.set_unread(timeout.map(|timeout| Unread { since: Instant::now(), timeout, is_stream: true }));
     }
 
     /// Wraps the response body, so that the request counts as open until the body is written. `patience`: the client's time limit for each MiB.
     pub(crate) fn answer(self, bytes: Bytes, patience: Duration) -> Bytes {
         let mebibytes = u32::try_from(bytes.len() >> 20).unwrap_or(u32::MAX).saturating_add(1);
-        self.expect_reading(Some(patience.saturating_mul(mebibytes)));
+        let timeout = patience.saturating_mul(mebibytes);
+        self.set_unread(Some(Unread { since: Instant::now(), timeout, is_stream: false }));
         Bytes::from_owner(Answer { bytes, _exchange: self })
+    }
+
+    /// Like [`Exchange::answer`], for one chunk of a stream.
+    pub(crate) fn chunk(self, bytes: Bytes, timeout: Duration) -> Bytes {
+        self.expect_reading(Some(timeout));
+        Bytes::from_owner(Answer { bytes, _exchange: self })
+    }
+
+    fn set_unread(&self, data: Option<Unread>) {
+        self.held.connection.state().open.insert(self.number, data);
     }
 }
 
@@ -225,12 +267,12 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::{Access, Budget, Condition, Connection, OWN_BYTES};
+    use super::{Access, ClientId, Condition, Connection, OWN_BYTES, Quota};
 
     /// Regression test: a few connections used up the shared memory budget, so writes on all other connections failed (Q12).
     #[test]
     fn whatever_others_hold_a_small_request_finds_room() {
-        let budget = Arc::new(Budget::new(1 << 20));
+        let budget = Quota::new(1 << 20);
         let new = || Arc::new(Connection::new(Arc::clone(&budget), Access::Open)).hold();
         let mut greedy = Vec::new();
         for _ in 0..100 {
@@ -238,16 +280,17 @@ mod tests {
             while held.grow(1_024) {}
             greedy.push(held);
         }
-        assert!((1 << 19..(1 << 19) + 2 * OWN_BYTES).contains(&greedy[0].bytes), "one gets half: {greedy:?}");
+        let third = (1 << 20) / 3;
+        assert!((third..third + 2 * OWN_BYTES).contains(&greedy[0].bytes()), "one gets a third: {greedy:?}");
         let mut small = new();
-        assert!(small.grow(OWN_BYTES) && !small.grow(1 << 19));
+        assert!(small.grow(OWN_BYTES) && !small.grow(1 << 20));
         drop((greedy, small));
         assert!(new().grow(1 << 20), "everything was given back");
     }
 
     #[test]
     fn all_that_a_connection_holds_is_given_back_in_any_order() {
-        let budget = Arc::new(Budget::new(1 << 20));
+        let budget = Quota::new(1 << 20);
         let connection = Arc::new(Connection::new(Arc::clone(&budget), Access::Open));
         for reversed in [false, true] {
             let mut held = [OWN_BYTES + 4_000, 3_000, 20].map(|bytes| {
@@ -258,15 +301,16 @@ mod tests {
             if reversed {
                 held.reverse();
             }
-            assert_eq!(budget.taken.load(std::sync::atomic::Ordering::Relaxed), 7_020);
+            let is_free = |bytes| budget.acquire(ClientId::Principal("other".into()), bytes).is_some();
+            assert!(is_free((1 << 20) - 7_020) && !is_free((1 << 20) - 7_019));
             held.into_iter().for_each(drop);
-            assert_eq!(budget.taken.load(std::sync::atomic::Ordering::Relaxed), 0);
+            assert!(is_free(1 << 20));
         }
     }
 
     #[test]
     fn a_connection_is_used_until_its_answers_are_written_out() {
-        let connection = Arc::new(Connection::new(Arc::new(Budget::new(1 << 20)), Access::Open));
+        let connection = Arc::new(Connection::new(Quota::new(1 << 20), Access::Open));
         assert_eq!(connection.condition(Duration::ZERO), Condition::Idle);
         let exchange = connection.begin();
         assert_eq!(connection.condition(Duration::ZERO), Condition::Used);

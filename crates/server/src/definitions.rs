@@ -27,10 +27,9 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
     let machine = call.path("machine");
     let format = format(&call)?;
     let source = String::from_utf8_lossy(&call.body);
-    let turn = app.large.acquire().await;
-    let body = call.body.clone();
-    let parsed = tokio::task::spawn_blocking(move || quorate_machine::parse_bytes(&body, format)).await;
-    drop(turn);
+    let (turn, body) = (app.turn(&call).await?, call.body.clone());
+    let parse = move || turn.run(|| quorate_machine::parse_bytes(&body, format));
+    let parsed = tokio::task::spawn_blocking(parse).await;
     let Checked { definition, faults, warnings } =
         parsed.map_err(|_| Failure::internal(Fate::NotAccepted))?;
     let Some(definition) = definition else {
@@ -69,8 +68,11 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["limit", "cursor", "consistency", "timeout"])?;
     let (limit, after) = (call.limit()?, call.cursor()?);
-    let _turn = app.large.acquire().await;
-    let page = app.read(&call, move |registry| Ok(registry.machines_page(limit, after.as_deref()))).await?;
+    let turn = app.turn(&call).await?;
+    let held = turn.clone();
+    let page = app
+        .read(&call, move |registry| Ok(held.run(|| registry.machines_page(limit, after.as_deref()))))
+        .await?;
     page.answer(|(mut machines, next)| {
         if let Some(caller) = &call.caller {
             machines.retain(|machine| caller.may(Role::Reader, Some(&machine.machine)));

@@ -4,11 +4,11 @@
 //! have the same operations, access rules and errors. Only the streams have code of their own.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum_core::body::Body;
 use axum_core::extract::Request;
-use axum_core::response::{IntoResponse, Response};
+use axum_core::response::Response;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::http::{HeaderMap, HeaderName, Method, header};
@@ -23,23 +23,30 @@ use quorate_api::header::{
 use quorate_api::problem::{MEDIA_TYPE, Problem};
 use serde_json::{Map, Value};
 use tokio::sync::{mpsc, oneshot};
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::BoxStream;
 use tonic::server::Grpc;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::{ServiceExt, service_fn};
 
+use crate::access::Identity;
+use crate::admission::PUBLIC_BODY_BYTES_MAX;
 use crate::app::App;
 use crate::call::{Call, overloaded};
-use crate::connection::Connection;
+use crate::connection::{Connection, Held};
 use crate::feed::Reader;
+use crate::grpc_body::{MessageLimits, RequestBody, ResponseBody};
+use crate::interrupt::Interrupt;
 use crate::lines::{Answers, Intake, lines};
 use crate::messages::{Empty, Line, Outcome, Part};
+use crate::problem::Failure;
 use crate::proto::{OBJECTS, Others, SERVICE, Unary, plain};
 use crate::task::boxed;
-use crate::watch::{BEAT, may_read, problem};
-use crate::{access, admission};
+use crate::watch::{may_read, problem};
+use crate::{access, admission, backup};
 
 /// Whether the content type of a request is gRPC.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
@@ -55,60 +62,159 @@ struct Caller {
     headers: HeaderMap,
     /// The client's timeout, from the header `grpc-timeout`.
     left: Option<Duration>,
+    identity: Option<Identity>,
+}
+
+/// A gRPC method.
+enum Rpc {
+    Unary(Unary),
+    Watch(Unary),
+    ProposeAll,
+    Backup,
+    HealthCheck,
+    HealthWatch,
+    Reflection,
+}
+
+impl Rpc {
+    fn find(path: &str) -> Option<Rpc> {
+        match (path.strip_prefix(SERVICE), path) {
+            (Some("ProposeAll"), _) => Some(Rpc::ProposeAll),
+            (Some("Backup"), _) => Some(Rpc::Backup),
+            (Some("Watch"), _) => Unary::find("Watch").map(Rpc::Watch),
+            (Some(name), _) => Unary::find(name).map(Rpc::Unary),
+            (None, "/grpc.health.v1.Health/Check") => Some(Rpc::HealthCheck),
+            (None, "/grpc.health.v1.Health/Watch") => Some(Rpc::HealthWatch),
+            (None, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo") => Some(Rpc::Reflection),
+            (None, _) => None,
+        }
+    }
+
+    /// The role that the method needs, if the head of the call is enough to tell. Health is public like the probes; reflection needs the same role as
+    /// the OpenAPI document.
+    fn required_role(&self) -> Option<Role> {
+        match self {
+            Rpc::Watch(_) | Rpc::Reflection => Some(Role::Reader),
+            Rpc::ProposeAll => Some(Role::Proposer),
+            Rpc::Backup => Some(Role::Operator),
+            Rpc::Unary(_) | Rpc::HealthCheck | Rpc::HealthWatch => None,
+        }
+    }
+
+    fn limits(&self, app: &App) -> MessageLimits {
+        let is_small = matches!(self, Rpc::HealthCheck | Rpc::HealthWatch | Rpc::Reflection);
+        MessageLimits {
+            max_bytes: if is_small { PUBLIC_BODY_BYTES_MAX } else { app.limits.body_bytes_max },
+            timeout: app.timeouts.body,
+            is_client_stream: matches!(self, Rpc::ProposeAll | Rpc::Reflection),
+        }
+    }
 }
 
 /// Answers a gRPC request.
 pub(crate) async fn answer(app: App, connection: Arc<Connection>, request: Request) -> Response {
-    let path = request.uri().path().to_owned();
-    let caller = Caller {
-        headers: forwarded(request.headers()),
-        left: request.headers().get("grpc-timeout").and_then(|text| read_timeout(text.to_str().ok()?)),
-        app,
-        connection,
+    let begin = Instant::now();
+    admit(&app, &connection, request).await.unwrap_or_else(|failure| {
+        let problem = failure.into_problem();
+        app.telemetry.count_request(&Method::POST, "grpc", problem.meaning().status, begin.elapsed());
+        status(&problem).into_http()
+    })
+}
+
+/// Runs the admission checks on the head of a call, before any message is read, and then the method.
+async fn admit(app: &App, connection: &Arc<Connection>, request: Request) -> Result<Response, Failure> {
+    let mut exchange = connection.begin();
+    admission::check_head(app, &mut exchange, &request)?;
+    let (mut head, body) = request.into_parts();
+    let Some(rpc) = Rpc::find(head.uri.path()) else {
+        return Ok(Status::unimplemented(format!("there is no method {}", head.uri.path())).into_http());
     };
-    let exchange = caller.connection.begin();
-    let others = caller
-        .app
-        .grpc
-        .get_or_init(|| Others::start(caller.app.node.clone(), caller.app.stopping.clone()))
-        .clone();
-    let answered = match path.strip_prefix(SERVICE) {
-        Some("ProposeAll") => {
-            let service = service_fn(move |request| propose_all(caller.clone(), request));
-            Grpc::new(ProstCodec::<Outcome, Line>::default()).streaming(service, request).await
-        }
-        Some("Backup") => {
-            let service = service_fn(move |_: tonic::Request<Empty>| backup(caller.clone()));
-            Grpc::new(ProstCodec::<Part, Empty>::default()).server_streaming(service, request).await
-        }
-        Some(name) => match Unary::find(name) {
-            Some(found) if name == "Watch" => {
-                let (codec, output) = (found.codec(), found.output);
-                let service = service_fn(move |request| watch(caller.clone(), output.clone(), request));
-                Grpc::new(codec).server_streaming(service, request).await
-            }
-            Some(found) => {
-                let codec = found.codec();
-                let found = Arc::new(found);
-                let service = service_fn(move |request: tonic::Request<DynamicMessage>| {
-                    let (caller, found) = (caller.clone(), Arc::clone(&found));
-                    async move { found.ask(&caller, request.into_inner()).await }
-                });
-                Grpc::new(codec).unary(service, request).await
-            }
-            None => Status::unimplemented(format!("there is no method {name}")).into_http(),
-        },
-        // Health and reflection need no credentials: probes have none, and reflection shows only the public `.proto` file.
-        None if path.starts_with("/grpc.health.v1.Health/") => {
-            others.health.oneshot(request).await.unwrap_or_else(|never| match never {})
-        }
-        None if path.starts_with("/grpc.reflection.") => {
-            others.reflection.oneshot(request).await.unwrap_or_else(|never| match never {})
-        }
-        None => Status::unimplemented("this server has the service quorate.v1.Quorate").into_http(),
+    let mut identity = None;
+    if let Some(role) = rpc.required_role() {
+        access::authorize(app, connection, &mut head, "", role).await?;
+    } else if let Rpc::Unary(_) = rpc {
+        // The route checks the role later, because it can depend on the machine that the message names.
+        identity = access::authenticate(app, connection, &head).await?;
+    }
+    let limits = rpc.limits(app);
+    let request = |head, interrupt| {
+        let body = RequestBody::new(body, limits, connection.hold(), interrupt);
+        hyper::Request::from_parts(head, tonic::body::Body::new(body))
     };
-    // The connection does not count as idle while `exchange` exists. Move `exchange` into the response body, so that it lives as long as the body.
-    answered.map(|body| Body::new(body.map_frame(move |frame| (frame, &exchange).0))).into_response()
+    let is_stream = !matches!(rpc, Rpc::Unary(_) | Rpc::HealthCheck);
+    let (response, interrupt) = if is_stream {
+        if !exchange.grow(STREAM_BUFFER_BYTES) {
+            return Err(overloaded());
+        }
+        let call = Call::new(connection, "", head.clone())?;
+        let interrupt = Interrupt::register(app, &call)?;
+        // A batch ends by itself, after it has responded to the lines that it took.
+        let cut = Some(interrupt.clone()).filter(|_| !matches!(rpc, Rpc::ProposeAll));
+        let context = StreamContext { app: app.clone(), call: Arc::new(call), interrupt: interrupt.clone() };
+        (interrupt.guard(context.open(rpc, request(head, cut.clone()))).await?, cut)
+    } else if let Rpc::Unary(unary) = rpc {
+        let caller = Caller {
+            app: app.clone(),
+            connection: Arc::clone(connection),
+            headers: forwarded(&head.headers),
+            left: head.headers.get("grpc-timeout").and_then(|text| read_timeout(text.to_str().ok()?)),
+            identity,
+        };
+        let (codec, unary) = (unary.codec(), Arc::new(unary));
+        let service = service_fn(move |request: tonic::Request<DynamicMessage>| {
+            let (caller, unary) = (caller.clone(), Arc::clone(&unary));
+            async move { unary.ask(&caller, request.into_inner()).await }
+        });
+        (Grpc::new(codec).unary(service, request(head, None)).await, None)
+    } else {
+        let Ok(response) = others(app).health.oneshot(request(head, None)).await;
+        (response, None)
+    };
+    let timeout = app.timeouts.answer;
+    Ok(response.map(|body| Body::new(ResponseBody::new(body, exchange, timeout, is_stream, interrupt))))
+}
+
+fn others(app: &App) -> Others {
+    app.grpc.get_or_init(|| Others::start(app.node.clone(), app.stopping.clone())).clone()
+}
+
+/// The context of an admitted streaming call.
+#[derive(Clone)]
+struct StreamContext {
+    app: App,
+    call: Arc<Call>,
+    interrupt: Interrupt,
+}
+
+impl StreamContext {
+    async fn open(
+        self,
+        rpc: Rpc,
+        request: hyper::Request<tonic::body::Body>,
+    ) -> hyper::Response<tonic::body::Body> {
+        let standard = match rpc {
+            Rpc::ProposeAll => {
+                let service = service_fn(move |request| propose_all(self.clone(), request));
+                return Grpc::new(ProstCodec::<Outcome, Line>::default()).streaming(service, request).await;
+            }
+            Rpc::Backup => {
+                let service = service_fn(move |_: tonic::Request<Empty>| backup(self.clone()));
+                return Grpc::new(ProstCodec::<Part, Empty>::default())
+                    .server_streaming(service, request)
+                    .await;
+            }
+            Rpc::Watch(method) => {
+                let (codec, output) = (method.codec(), method.output);
+                let service = service_fn(move |request| watch(self.clone(), output.clone(), request));
+                return Grpc::new(codec).server_streaming(service, request).await;
+            }
+            Rpc::HealthWatch => others(&self.app).health,
+            Rpc::Reflection => others(&self.app).reflection,
+            Rpc::Unary(_) | Rpc::HealthCheck => unreachable!("the method is not a stream"),
+        };
+        let Ok(response) = standard.oneshot(request).await;
+        response
+    }
 }
 
 /// Selects the gRPC metadata that is passed on as headers to the HTTP handlers.
@@ -159,6 +265,8 @@ impl Unary {
         message: DynamicMessage,
     ) -> Result<tonic::Response<DynamicMessage>, Status> {
         let mut fields = to_json(&message)?;
+        // Only the translated request counts against the memory budget from here on.
+        drop(message);
         let (target, body) = self.route.split_once(" <").map_or((&*self.route, None), |(a, b)| (a, Some(b)));
         let (method, target) = target.split_once(' ').unwrap_or_default();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -206,6 +314,9 @@ impl Caller {
         *request.uri_mut() = uri
             .parse()
             .map_err(|_| Status::invalid_argument("a field has a value that is not valid in a URL"))?;
+        if let Some(identity) = &self.identity {
+            request.extensions_mut().insert(identity.clone());
+        }
         request.headers_mut().extend(self.headers.clone());
         let json = header::HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::CONTENT_TYPE, json);
@@ -222,31 +333,25 @@ impl Caller {
         let problem = is_problem.then(|| serde_json::from_slice(&body)).transpose();
         Ok((problem.map_err(|error| Status::internal(error.to_string()))?, body))
     }
-
-    /// Checks that the caller has the role for a streaming method. Returns a `Call` with the caller's headers.
-    async fn begin(&self, role: Role, path: &'static str) -> Result<Call, Status> {
-        let (mut head, _) = self.request(Method::POST, path, Body::empty())?.into_parts();
-        let allowed = access::authorize(&self.app, &self.connection.access, &mut head, path, role).await;
-        let call = allowed.and_then(|()| Call::new(&self.connection, path, head));
-        call.map_err(|failure| status(&failure.into_problem()))
-    }
 }
 
 /// The response stream of a streaming gRPC method.
 type Stream<T> = ReceiverStream<Result<T, Status>>;
 
 async fn propose_all(
-    caller: Caller,
+    StreamContext { app, call, interrupt }: StreamContext,
     request: tonic::Request<Streaming<Line>>,
 ) -> Result<tonic::Response<Stream<Outcome>>, Status> {
-    let call = caller.begin(Role::Proposer, "/v1/proposals").await?;
-    let (intake, answers) = lines(&caller.app, &call).map_err(|failure| status(&failure.into_problem()))?;
+    let (mut intake, answers) =
+        lines(&app, &call, interrupt.clone()).map_err(|failure| status(&failure.into_problem()))?;
     let (sender, received) = mpsc::channel(STREAM_LEN_MAX);
     // The two tasks spawned below cannot leak: both end when the client's connection closes.
     let (failed, failure) = oneshot::channel();
     tokio::spawn(boxed(async move {
-        if let Err(status) = take(caller, request.into_inner(), intake).await {
-            let _ = failed.send(status);
+        match interrupt.guard(take(&call.connection, request.into_inner(), &mut intake)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(status)) => drop(failed.send(status)),
+            Err(reason) => intake.finish(Err(reason)),
         }
     }));
     tokio::spawn(boxed(give(answers, sender, failure)));
@@ -254,11 +359,15 @@ async fn propose_all(
 }
 
 /// Reads proposals from the gRPC stream and passes them to `intake`. An unreadable message ends the stream with an error.
-async fn take(caller: Caller, mut lines: Streaming<Line>, mut intake: Intake) -> Result<(), Status> {
+async fn take(
+    connection: &Arc<Connection>,
+    mut lines: Streaming<Line>,
+    intake: &mut Intake,
+) -> Result<(), Status> {
     let mut number = 0;
     while let Some(line) = lines.message().await? {
         number += 1;
-        let mut held = caller.connection.hold();
+        let mut held = connection.hold();
         let has_room = held.grow(line.encoded_len());
         let line = if has_room { line.read() } else { Err(overloaded()) };
         if !intake.take([(number, (line, held))]).await {
@@ -286,74 +395,59 @@ async fn give(
 }
 
 async fn watch(
-    caller: Caller,
+    StreamContext { app, call, interrupt }: StreamContext,
     output: MessageDescriptor,
     request: tonic::Request<DynamicMessage>,
-) -> Result<tonic::Response<Stream<DynamicMessage>>, Status> {
-    let call = caller.begin(Role::Reader, "/v1/watch").await?;
+) -> Result<tonic::Response<BoxStream<DynamicMessage>>, Status> {
     let mut fields = to_json(request.get_ref())?;
     let from = fields.remove("from").map(|from| plain(Some(from)).parse()).transpose();
     let from =
         from.map_err(|error: quorate_api::feed::PositionError| Status::invalid_argument(error.to_string()))?;
     let filter: EventFilter =
         serde_json::from_value(Value::Object(fields)).map_err(|error| Status::internal(error.to_string()))?;
-    let Caller { app, .. } = caller;
     let place = app.place(from).await.map_err(|failure| status(&failure.into_problem()))?;
     let mut reader = Reader::new(&app, filter, place);
-    let (sender, received) = mpsc::channel(STREAM_LEN_MAX);
-    let mut beat = tokio::time::interval(BEAT);
-    beat.reset();
-    tokio::spawn(boxed(async move {
+    let (sender, received) = mpsc::channel::<(Result<DynamicMessage, Status>, Held)>(WATCH_LEN_MAX);
+    let send = async move {
         loop {
-            let message = tokio::select! {
-                event = reader.next() => match event {
-                    Ok(event) if !may_read(call.caller.as_deref(), &event) => continue,
-                    Ok(event) => match app.event(&event).map(serde_json::to_value) {
-                        Ok(Ok(event)) => from_json(&output, event),
-                        _ => continue,
-                    },
-                    Err(end) => Err(status(&problem(&end))),
-                },
-                _ = beat.tick() => match access::recheck(&app, call.caller.as_deref()).await {
-                    Ok(()) => continue,
-                    Err(failure) => Err(status(&failure.into_problem())),
-                },
-                () = app.stopping.cancelled() => Err(Status::unavailable("this node is stopping")),
+            let event = tokio::select! {
+                event = reader.next() => event,
                 () = sender.closed() => return,
             };
+            let mut held = call.connection.hold();
+            let message = match event {
+                Ok(event) if !may_read(call.caller.as_deref(), &event) => continue,
+                Ok(event) => match app.event(&event).map(serde_json::to_value) {
+                    Ok(Ok(event)) => from_json(&output, event),
+                    _ => continue,
+                },
+                Err(end) => Err(status(&problem(&end))),
+            };
+            let message = message.and_then(|message| match held.grow(message.encoded_len()) {
+                true => Ok(message),
+                false => Err(status(&overloaded().into_problem())),
+            });
             let ends = message.is_err();
-            if sender.send(message).await.is_err() || ends {
+            if sender.send((message, held)).await.is_err() || ends {
                 return;
             }
         }
-    }));
-    Ok(tonic::Response::new(ReceiverStream::new(received)))
+    };
+    // After an interrupt, `ResponseBody` sends the reason.
+    tokio::spawn(boxed(async move { drop(interrupt.guard(send).await) }));
+    Ok(tonic::Response::new(Box::pin(ReceiverStream::new(received).map(|(message, _held)| message))))
 }
 
-async fn backup(caller: Caller) -> Result<tonic::Response<Stream<Part>>, Status> {
-    let request = caller.request(Method::GET, "/v1/backup", Body::empty())?;
-    let answer = admission::answer(&caller.app, &caller.connection, request).await;
-    let (is_fine, mut body) = (answer.status().is_success(), answer.into_body());
-    if !is_fine {
-        let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        let problem = serde_json::from_slice(&body).map_err(|error| Status::internal(error.to_string()))?;
-        return Err(status(&problem));
-    }
-    let (sender, received) = mpsc::channel(1);
-    tokio::spawn(boxed(async move {
-        while let Some(part) = body.frame().await {
-            let part = part.map(|part| Part { data: part.into_data().unwrap_or_default() });
-            let part = part.map_err(|error| Status::data_loss(error.to_string()));
-            if sender.send(part).await.is_err() {
-                return;
-            }
-        }
-    }));
-    Ok(tonic::Response::new(ReceiverStream::new(received)))
+async fn backup(context: StreamContext) -> Result<tonic::Response<BoxStream<Part>>, Status> {
+    let started = backup::start(&context.app, context.interrupt).await;
+    let (_, parts) = started.map_err(|failure| status(&failure.into_problem()))?;
+    let parts = ReceiverStream::new(parts)
+        .map(|part| part.map(|data| Part { data }).map_err(|error| Status::data_loss(error.to_string())));
+    Ok(tonic::Response::new(Box::pin(parts)))
 }
 
 /// Converts an error of the HTTP interface into a gRPC status.
-fn status(problem: &Problem) -> Status {
+pub(crate) fn status(problem: &Problem) -> Status {
     let code = match problem.meaning().status {
         401 => Code::Unauthenticated,
         403 => Code::PermissionDenied,
@@ -474,8 +568,12 @@ impl Decoder for DynamicCodec {
     }
 }
 
-/// The maximum number of messages that a stream buffers for the client.
+/// The maximum number of outcomes that a batch buffers for the client.
 const STREAM_LEN_MAX: usize = 256;
+/// The maximum number of events that a watch buffers for the client.
+const WATCH_LEN_MAX: usize = 16;
+/// The memory of tonic's encode and decode buffers, which a stream keeps while it is open.
+const STREAM_BUFFER_BYTES: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -483,20 +581,18 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use hyper::http::{HeaderMap, HeaderValue, Uri, header};
+    use hyper::http::Uri;
     use hyper_util::client::legacy::Client;
     use hyper_util::client::legacy::connect::HttpConnector;
     use hyper_util::rt::TokioExecutor;
     use prost::Message as _;
     use prost_reflect::{DynamicMessage, ReflectMessage as _};
     use serde_json::{Value, json};
-    use tokio::sync::mpsc;
     use tonic::client::Grpc;
-    use tonic::{Code, Request, Status};
+    use tonic::{Code, Request, Status, Streaming};
     use tonic_prost::ProstCodec;
 
-    use super::{Caller, DynamicCodec, Line, Outcome, from_json, read_timeout, to_json};
-    use crate::app::App;
+    use super::{DynamicCodec, Line, Outcome, from_json, read_timeout, to_json};
     use crate::config::ServerConfig;
     use crate::connection::{Access, Connection};
     use crate::messages::Expected;
@@ -652,26 +748,21 @@ mod tests {
     #[tokio::test]
     async fn a_stream_of_proposals_that_the_server_cuts_ends_with_an_error() {
         let guarded = Guarded::start(&["proposer", "operator"].map(|grant| grant.parse().unwrap()), 4).await;
-        let app = App::new(guarded.server.node().clone(), &ServerConfig::default());
-        let connection = Arc::new(Connection::new(Arc::clone(&app.budget), Access::ByCertificate(None)));
-        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("Bearer p0"))]);
-        let caller = Caller { app, connection, headers, left: None };
         // An empty message every 100 ms, without end.
-        let (sender, frames) = mpsc::channel::<std::io::Result<&[u8]>>(1);
+        let (sender, lines) = tokio::sync::mpsc::channel(1);
         tokio::spawn(async move {
-            while sender.send(Ok(&[0; 5])).await.is_ok() {
+            while sender.send(Line::default()).await.is_ok() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         });
-        let body = axum_core::body::Body::from_stream(tokio_stream::wrappers::ReceiverStream::new(frames));
-        let decoder = tonic::codec::Codec::decoder(&mut ProstCodec::<Outcome, Line>::default());
-        let request = Request::new(tonic::Streaming::new_request(decoder, body, None, None));
-        let mut responses = super::propose_all(caller, request).await.unwrap().into_inner().into_inner();
+        let codec = ProstCodec::<Line, Outcome>::default();
+        let mut responses =
+            stream_as_p0(&guarded, "ProposeAll", super::ReceiverStream::new(lines), codec).await;
         let (status, told) =
             guarded.ask("DELETE", "/v1/principals/p0", &[("authorization", "Bearer p1")], "").await;
         assert!(status < 300, "{told}");
         for line in 1.. {
-            match responses.recv().await.expect("the stream ends with an error") {
+            match responses.message().await.transpose().expect("the stream ends with an error") {
                 Ok(response) => assert_eq!(response.line, Some(line)),
                 Err(status) => {
                     assert_eq!(status.code(), Code::Unauthenticated);
@@ -683,13 +774,27 @@ mod tests {
     }
 
     /// Opens a `Watch` stream as a client with the token `p0`.
-    async fn watch_as_p0(guarded: &Guarded) -> mpsc::Receiver<Result<DynamicMessage, Status>> {
-        let app = App::new(guarded.server.node().clone(), &ServerConfig::default());
+    async fn watch_as_p0(guarded: &Guarded) -> Streaming<DynamicMessage> {
+        let request = from_json(&codec("WatchRequest").0, json!({})).unwrap();
+        stream_as_p0(guarded, "Watch", tokio_stream::once(request), codec("Event")).await
+    }
+
+    async fn stream_as_p0<C: super::Codec<Encode: Sync, Decode: Sync>>(
+        guarded: &Guarded,
+        method: &str,
+        messages: impl tokio_stream::Stream<Item = C::Encode> + Send + 'static,
+        codec: C,
+    ) -> Streaming<C::Decode> {
+        let app = guarded.app.clone();
         let connection = Arc::new(Connection::new(Arc::clone(&app.budget), Access::ByCertificate(None)));
-        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("Bearer p0"))]);
-        let caller = Caller { app, connection, headers, left: None };
-        let request = Request::new(from_json(&codec("WatchRequest").0, json!({})).unwrap());
-        super::watch(caller, codec("Event").0, request).await.unwrap().into_inner().into_inner()
+        let service = tower::service_fn(move |request: hyper::Request<tonic::body::Body>| {
+            let response = super::answer(app.clone(), Arc::clone(&connection), request.map(super::Body::new));
+            async move { Ok::<_, Status>(response.await) }
+        });
+        let mut request = Request::new(messages);
+        request.metadata_mut().insert("authorization", "Bearer p0".parse().unwrap());
+        let path = format!("{SERVICE}{method}").parse().unwrap();
+        Grpc::new(service).streaming(request, path, codec).await.unwrap().into_inner()
     }
 
     #[tokio::test]
@@ -704,7 +809,7 @@ mod tests {
             r#"{"format":1,"machine":"door","version":1,"initial":"A","states":{"A":{"on":{"x":"A"}}}}"#;
         let (status, told) = guarded.ask("PUT", "/v1/machines/door", &operator, door).await;
         assert!(status < 300, "{told}");
-        let event = to_json(&events.recv().await.unwrap().unwrap()).unwrap();
+        let event = to_json(&events.message().await.unwrap().unwrap()).unwrap();
         assert_eq!(event["machine"], "door", "{event:?}");
         guarded.server.shutdown().await;
     }
@@ -723,11 +828,9 @@ mod tests {
             let body = json!({ "id": id.to_string() }).to_string();
             guarded.ask("POST", "/v1/machines/lifecycle/instances", &operator, &body).await;
             tokio::time::sleep(Duration::from_millis(500)).await;
-            while let Ok(event) = events.try_recv() {
-                if let Err(status) = event {
-                    assert_eq!(status.code(), Code::Unauthenticated);
-                    return guarded.server.shutdown().await;
-                }
+            if let Err(status) = events.message().await {
+                assert_eq!(status.code(), Code::Unauthenticated);
+                return guarded.server.shutdown().await;
             }
         }
     }

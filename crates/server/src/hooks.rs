@@ -246,7 +246,14 @@ impl Courier {
             error
         });
         let change = HookChange::Report { generation: hook.generation, place, error };
-        let headers = WriteHeaders { request_id: None, age: Duration::ZERO, actor: None, trace: None };
+        let headers = WriteHeaders {
+            request_id: None,
+            age: Duration::ZERO,
+            actor: None,
+            trace: None,
+            client: None,
+            bytes: 0,
+        };
         // Errors are ignored: the next progress report replaces a lost report.
         let _ = self.app.propose(headers, Command::Hook { name: name.to_owned(), change }, false, None).await;
     }

@@ -49,13 +49,14 @@ pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     let age = call.duration("older_than")?;
     let after = call.cursor()?;
     let name = machine.clone();
-    let _turn = app.large.acquire().await;
+    let turn = app.turn(&call).await?;
+    let held = turn.clone();
     let page = app
         .read_with_time(&call, move |registry, now_ms| {
             let before_ms =
                 age.map(|age| now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
             let filter = Filter { state, before_ms, condition, now_ms };
-            registry.list(&name, &filter, limit, after.as_deref())
+            held.run(|| registry.list(&name, &filter, limit, after.as_deref()))
         })
         .await?;
     page.answer(|(instances, next)| {
@@ -83,8 +84,10 @@ pub(crate) async fn history(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["from", "limit", "consistency", "timeout"])?;
     let (machine, id) = (call.path("machine"), call.path("id"));
     let (from, limit) = (call.number("from")?, call.limit()?);
-    let _turn = app.large.acquire().await;
-    let page = app.read(&call, move |registry| registry.history(&machine, &id, from, limit)).await?;
+    let turn = app.turn(&call).await?;
+    let held = turn.clone();
+    let page =
+        app.read(&call, move |registry| held.run(|| registry.history(&machine, &id, from, limit))).await?;
     page.answer(|page| {
         let mut page = page.try_map_data(|text| translate::read_data(&text))?;
         page.records.iter_mut().try_for_each(signed::complete)?;

@@ -14,11 +14,13 @@
 //! - `admission.rs`: the checks of every request
 //! - `access.rs`: principals and roles
 //! - `rules.rs`: operators and host names
-//! - `connection.rs`: memory limits for connections
+//! - `quota.rs`: fair shares of the server's resources
+//! - `connection.rs`, `connection_limit.rs`: the memory and the number of connections
+//! - `interrupt.rs`: ends requests that wait or stream
 //! - `accept.rs`, `server.rs`: connections, start and stop
 //! - `lines.rs`, `stream.rs`: batches of proposals, streamed answers
 //! - `feed.rs`, `hub.rs`, `hooks.rs`: the change feed and hooks
-//! - `proto.rs`, `grpc.rs`: gRPC
+//! - `proto.rs`, `grpc.rs`, `grpc_body.rs`: gRPC
 //! - `openapi.rs`: the OpenAPI document
 //! - `config.rs`, `settings.rs`: settings
 //! - `traces.rs`, `log.rs`: tracing and logging
@@ -36,12 +38,15 @@ mod cluster;
 mod config;
 mod config_file;
 mod connection;
+mod connection_limit;
 mod definitions;
 mod feed;
 mod grpc;
+mod grpc_body;
 mod hooks;
 mod hub;
 mod instances;
+mod interrupt;
 mod lines;
 mod log;
 mod messages;
@@ -54,6 +59,7 @@ mod probes;
 mod problem;
 mod proposals;
 mod proto;
+mod quota;
 mod routes;
 mod rules;
 mod server;

@@ -12,19 +12,20 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate::{Pending, ProposeError, Proposed};
+use quorate::{ProposeError, Proposed};
 use quorate_api::batch::{BatchAnswer, BatchEnd, BatchLine, LineOutcome, LineResponse};
 use quorate_api::outcome::Rejection;
 use quorate_api::problem::{Problem, ProblemCode};
 use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply};
 use tokio::sync::mpsc;
 
-use crate::app::App;
+use crate::app::{App, Submitted};
 use crate::call::{Call, WriteHeaders, key_request, session_request};
 use crate::caller::Caller;
 use crate::connection::Held;
+use crate::interrupt::Interrupt;
 use crate::problem::Failure;
-use crate::{access, transactions, translate};
+use crate::{transactions, translate};
 
 /// The input side of a batch request: validates each line (one proposal or creation) and sends it to the node.
 pub(crate) struct Intake {
@@ -36,8 +37,6 @@ pub(crate) struct Intake {
     /// Hashes the machine name and the instance id to the key of the instance's queue (`Lane`).
     hasher: RandomState,
     slots: mpsc::Sender<(u64, Slot)>,
-    /// The time at which the caller's token and roles were last checked.
-    checked: Instant,
 }
 
 /// The output side of a batch request: returns the answers in the order of the request lines.
@@ -50,6 +49,8 @@ pub(crate) struct Answers {
     responses: u64,
     /// The proposal whose answer the client gets next. The fields are: its key in `Lanes`, the sent proposal, and its memory reservation.
     current: Option<(u64, Sent, Held)>,
+    /// After an interrupt: the time at which the server stops waiting for the proposals in flight.
+    cutoff: Option<tokio::time::Instant>,
 }
 
 /// A placeholder for the answer to one proposal of a batch request. The slots are queued, so that the answers have the same order as the proposals.
@@ -69,6 +70,7 @@ struct Lanes {
     open: Mutex<HashMap<u64, Lane>>,
     /// How the input ended. The first reason counts.
     end: OnceLock<Result<(), Problem>>,
+    interrupt: Interrupt,
 }
 
 /// A queue of unanswered proposals that belong to the same client request and the same instance. Only the proposal at the front can be in progress.
@@ -76,23 +78,24 @@ struct Lanes {
 struct Lane {
     /// The proposal at the front of the queue, already sent to the node. It is `None` in two cases:
     /// - [`Answers`] has taken the proposal and is awaiting its answer.
-    /// - The proposal was not sent, because an earlier proposal for the same instance got no outcome.
+    /// - The proposal was not sent, because an earlier proposal for the same instance got no outcome, or the batch was interrupted.
     first: Option<Sent>,
     later: VecDeque<CheckedLine>,
 }
 
 /// A validated line of a batch request: its command, its headers and the time of its arrival.
 type CheckedLine = (Command, WriteHeaders, Instant);
-type Sent = Result<Pending<Reply>, ProposeError>;
+type Sent = Result<Submitted, ProposeError>;
 
-/// Creates the input side and the output side of a batch request.
-pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure> {
+/// Creates the input side and the output side of a batch request. Once `interrupt` fires, no further line is proposed.
+pub(crate) fn lines(app: &App, call: &Call, interrupt: Interrupt) -> Result<(Intake, Answers), Failure> {
     let (slots, taken) = mpsc::channel(LINES_OPEN_MAX);
     let lanes = Arc::new(Lanes {
         app: app.clone(),
         timeout: call.timeout()?,
         open: Mutex::default(),
         end: OnceLock::new(),
+        interrupt,
     });
     let headers = call.write_headers()?;
     if headers.request_id.is_some() {
@@ -108,9 +111,8 @@ pub(crate) fn lines(app: &App, call: &Call) -> Result<(Intake, Answers), Failure
         knows_roles: app.node.inspect(|status| status.feature_level) >= u64::from(CONTEXT_LEVEL),
         hasher: RandomState::new(),
         slots,
-        checked: Instant::now(),
     };
-    Ok((intake, Answers { lanes, slots: taken, line: 0, responses: 0, current: None }))
+    Ok((intake, Answers { lanes, slots: taken, line: 0, responses: 0, current: None, cutoff: None }))
 }
 
 impl Intake {
@@ -119,7 +121,7 @@ impl Intake {
         let _ = self.lanes.end.set(result.map_err(Failure::into_problem));
     }
 
-    /// Submits lines of a batch, each with its number. Waits while too many lines are unanswered. Returns false if the client has disconnected or has lost its roles.
+    /// Submits lines of a batch, each with its number. Waits while too many lines are unanswered. Returns false if the client has disconnected.
     pub(crate) async fn take(
         &mut self,
         lines: impl IntoIterator<Item = (u64, (Result<BatchLine, Failure>, Held))>,
@@ -134,18 +136,11 @@ impl Intake {
         for (number, lane, command, held) in checked {
             let Ok(place) = self.slots.reserve().await else { return false };
             let refused = |answer| Slot::Answered(Box::new(answer));
-            // Recheck the caller's roles after `reserve`, not before: a client that reads no answers can make `reserve` wait for long.
-            if self.checked.elapsed() > CHECK_INTERVAL {
-                self.checked = Instant::now();
-                if let Err(failure) = access::recheck(&self.lanes.app, self.caller.as_deref()).await {
-                    self.finish(Err(failure));
-                    return false;
-                }
-            }
             let slot = match command {
                 Err(failure) => refused(BatchAnswer::Problem(failure.into_problem())),
                 Ok(Err(rejection)) => refused(BatchAnswer::Outcome(LineOutcome::Rejected(rejection))),
                 Ok(Ok((command, headers))) => {
+                    let headers = WriteHeaders { bytes: held.bytes(), ..headers };
                     self.lanes.add(lane, (command, headers, arrived));
                     Slot::Open(lane, held)
                 }
@@ -188,7 +183,7 @@ impl Lanes {
         match self.open().entry(lane) {
             Entry::Occupied(lane) => lane.into_mut().later.push_back(line),
             Entry::Vacant(lane) => {
-                let first = Some(self.send(line));
+                let first = self.send(line);
                 lane.insert(Lane { first, later: VecDeque::new() });
             }
         }
@@ -200,15 +195,17 @@ impl Lanes {
         let mut open = self.open();
         let Entry::Occupied(mut lane) = open.entry(lane) else { unreachable!("each open line has a lane") };
         match lane.get_mut().later.pop_front() {
-            Some(line) => lane.get_mut().first = is_decided.then(|| self.send(line)),
+            Some(line) => lane.get_mut().first = is_decided.then(|| self.send(line)).flatten(),
             None => drop(lane.remove()),
         }
     }
 
-    fn send(&self, (command, mut headers, arrived): CheckedLine) -> Sent {
+    /// Sends a proposal to the node, unless the batch is interrupted.
+    fn send(&self, (command, mut headers, arrived): CheckedLine) -> Option<Sent> {
+        self.interrupt.check().ok()?;
         // Add the queueing time to the request's age. The cluster uses the age to detect a retry whose idempotency key it may have forgotten.
         headers.age = headers.age.saturating_add(arrived.elapsed());
-        self.app.begin(headers, command, false, self.timeout)
+        Some(self.app.begin(headers, command, false, self.timeout))
     }
 
     fn open(&self) -> MutexGuard<'_, HashMap<u64, Lane>> {
@@ -244,6 +241,9 @@ impl Answers {
                     let sent = self.lanes.open().get_mut(&lane).and_then(|lane| lane.first.take());
                     let Some(sent) = sent else {
                         self.lanes.advance(lane, false);
+                        if let Err(reason) = self.lanes.interrupt.check() {
+                            return Some(BatchAnswer::Problem(reason.into_problem()));
+                        }
                         let what =
                             "this line was not sent, because an earlier line of its instance has no outcome";
                         let failure = Failure::new(
@@ -258,7 +258,15 @@ impl Answers {
             },
         };
         let proposed = match sent {
-            Ok(pending) => pending.answer().await,
+            Ok(pending) => tokio::select! {
+                biased;
+                proposed = pending.answer() => proposed,
+                reason = give_up(&self.lanes.interrupt, &mut self.cutoff) => {
+                    self.lanes.advance(*lane, false);
+                    self.current = None;
+                    return Some(BatchAnswer::Problem(reason.with_unknown_fate().into_problem()));
+                }
+            },
             Err(error) => Err(error.clone()),
         };
         let is_open = matches!(
@@ -272,6 +280,17 @@ impl Answers {
         self.current = None;
         Some(answer(&self.lanes.app, proposed))
     }
+}
+
+/// Completes [`DRAIN_TIMEOUT`] after the interrupt.
+async fn give_up(interrupt: &Interrupt, cutoff: &mut Option<tokio::time::Instant>) -> Failure {
+    let reason = interrupt.wait().await;
+    let now = tokio::time::Instant::now();
+    let cutoff = *cutoff.get_or_insert(now + DRAIN_TIMEOUT);
+    if now < cutoff {
+        tokio::time::sleep_until(cutoff).await;
+    }
+    reason
 }
 
 fn answer(app: &App, proposed: Result<Proposed<Reply>, ProposeError>) -> BatchAnswer {
@@ -293,7 +312,7 @@ fn answer(app: &App, proposed: Result<Proposed<Reply>, ProposeError>) -> BatchAn
     }
 }
 
-/// The interval in which the roles of the caller are looked up again.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an interrupted batch waits for its proposals in flight. They usually commit at once, which spares the client an unknown outcome.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of unanswered lines in one batch request.
 const LINES_OPEN_MAX: usize = 4_096;

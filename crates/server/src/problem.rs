@@ -10,7 +10,8 @@ use quorate_machine::QueryError;
 use serde::Serialize;
 
 /// A failed request.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{}", problem.detail)]
 pub(crate) struct Failure {
     problem: Box<Problem>,
     allow: Option<HeaderValue>,
@@ -32,6 +33,17 @@ impl Failure {
         let mut failure = Failure::read(error);
         failure.problem.fate = problem::Fate::Applied;
         failure
+    }
+
+    /// The error that ends a waiting or streaming request when the server shuts down.
+    pub(crate) fn stopping() -> Failure {
+        Failure::new(ProblemCode::Stopping, "this node is stopping", "connect to another node")
+    }
+
+    /// Marks a request that was abandoned after it had been sent to the node, so it may still be applied.
+    pub(crate) fn with_unknown_fate(mut self) -> Failure {
+        self.problem.fate = problem::Fate::Unknown;
+        self
     }
 
     /// An invalid JSON body.
@@ -188,6 +200,12 @@ impl Failure {
     /// The problem's code, for the metrics.
     pub(crate) fn code(&self) -> ProblemCode {
         self.problem.code
+    }
+}
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Failure {
+        Failure { problem: Box::new(problem), allow: None }
     }
 }
 

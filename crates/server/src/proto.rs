@@ -3,12 +3,13 @@
 use std::convert::Infallible;
 use std::sync::LazyLock;
 
-use axum_core::extract::Request;
+use hyper::http::{Request, Response};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use quorate::Node;
 use quorate_machine::Registry;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 
 /// The compiled `.proto` file; a test generates it.
@@ -50,7 +51,7 @@ pub(crate) fn plain(value: Option<Value>) -> String {
 }
 
 /// A boxed standard gRPC service: health or reflection.
-type Other = BoxCloneSyncService<Request, hyper::http::Response<tonic::body::Body>, Infallible>;
+type Other = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 /// The standard gRPC services: health and reflection.
 #[derive(Clone)]

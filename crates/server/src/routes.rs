@@ -630,7 +630,8 @@ pub(crate) mod tests {
         let guarded = Guarded::start(&[Grant::operator()], 2).await;
         let token = [("authorization", "Bearer p0")];
         let ask = async |path| guarded.ask("GET", path, &token, "").await.0;
-        let (turn, ended) = (guarded.app.large.acquire().await.unwrap(), Cell::new(false));
+        let (turn, ended) =
+            (guarded.app.large.lock(crate::quota::ClientId::Anonymous).await, Cell::new(false));
         let long = async |path| {
             ask(path).await;
             assert!(ended.get(), "{path} did not wait");

@@ -8,6 +8,7 @@ use std::time::Instant;
 use axum_core::extract::Request;
 use hyper::http::header;
 use quorate_api::problem::ProblemCode;
+use tokio::sync::Semaphore;
 
 use crate::audit::Audit;
 use crate::config::ServerConfig;
@@ -22,12 +23,20 @@ pub(crate) struct Rules {
     pub(crate) started: Instant,
     /// When this node last confirmed that its table of principals is current, in milliseconds since the node's start. 0: never.
     pub(crate) confirmed_ms: AtomicU64,
+    /// Limits concurrent reads of the table of principals. They precede authentication, so strangers could otherwise use up the node's reads.
+    pub(crate) lookups: Semaphore,
 }
 
 impl Rules {
     pub(crate) fn new(operators: Vec<String>) -> Rules {
         let (audit, confirmed_ms) = (Audit::default(), AtomicU64::new(0));
-        Rules { operators, audit, started: Instant::now(), confirmed_ms }
+        Rules {
+            operators,
+            audit,
+            started: Instant::now(),
+            confirmed_ms,
+            lookups: Semaphore::new(LOOKUPS_MAX),
+        }
     }
 }
 
@@ -78,6 +87,9 @@ fn host(authority: &str) -> String {
     };
     host.trim_end_matches('.').to_ascii_lowercase()
 }
+
+/// An eighth of the reads that a node accepts.
+const LOOKUPS_MAX: usize = 4_096;
 
 #[cfg(test)]
 mod tests {

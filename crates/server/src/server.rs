@@ -4,7 +4,7 @@
 //! server accepts connections.
 //!
 //! **Stop**: every step has a time limit.
-//! 1. The server accepts no more connections.
+//! 1. The server accepts no more connections, and ends the requests that wait or stream.
 //! 2. If the node is the leader, it hands the leadership over (at most an election timeout), so that clients do not wait for an election.
 //! 3. Open requests are finished (at most `timeouts.shutdown`) while the node still runs, so that every request gets its answer.
 //! 4. The node finishes its writes and stops. The data folder is free again.
@@ -26,6 +26,7 @@ use crate::accept::accept;
 use crate::access::tell_if_open;
 use crate::app::App;
 use crate::config::{ConfigError, ServerConfig};
+use crate::connection_limit::fit_to_open_files;
 use crate::hooks;
 use crate::task::boxed;
 
@@ -78,7 +79,7 @@ pub enum StartError {
 }
 
 impl Server {
-    /// Starts a server with these settings. Must be called within a tokio runtime.
+    /// Starts a server with these settings. Must be called within a tokio runtime. Raises the process's soft limit on open files to the hard limit.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -113,6 +114,8 @@ impl Server {
             );
         }
         let tls = config.tls().map_err(|error| faults.push(format!("tls.certs: {error}"))).ok().flatten();
+        let max_connections = fit_to_open_files(config.limits.connections_len_max);
+        let max_connections = max_connections.map_err(|error| faults.push(error)).unwrap_or_default();
         if !faults.is_empty() {
             return Err(StartError::Config(ConfigError { faults }));
         }
@@ -146,7 +149,7 @@ impl Server {
                 stopping.run_until_cancelled(tell_if_open(app)).await;
             }));
         }
-        let acceptor = tokio::spawn(boxed(accept(listener, tls, app, stopping.clone(), connections.clone())));
+        let acceptor = tokio::spawn(boxed(accept(listener, tls, app, max_connections, connections.clone())));
         stop_with_the_node(&node, &stopping);
         tracing::info!(node = config.node.id, api = %api_address, peer = %peer_address, "server started");
         let patience = config.timeouts.shutdown;

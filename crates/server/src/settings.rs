@@ -130,6 +130,18 @@ pub(crate) const SETTINGS: &[Setting] = &[
         get: |config| show_size(config.limits.http_bytes_max as u64),
     },
     Setting {
+        key: "limits.max_requests",
+        about: "maximum number of requests in progress; one client gets at most half",
+        set: |config, text| put(&mut config.limits.max_requests, at_least_one(text)),
+        get: |config| config.limits.max_requests.to_string(),
+    },
+    Setting {
+        key: "limits.max_waiting_requests",
+        about: "maximum number of watches, batches and other requests that wait or stream; one client gets at most half",
+        set: |config, text| put(&mut config.limits.max_waiting_requests, at_least_one(text)),
+        get: |config| config.limits.max_waiting_requests.to_string(),
+    },
+    Setting {
         key: "limits.command_bytes_max",
         about: "maximum size of a command in the log; the same on every node",
         set: |config, text| put(&mut config.replication.command_bytes_max, size(text)),

@@ -1,15 +1,18 @@
 //! The routes for operators: changes of the membership and the transfer of the leadership. Every node accepts these requests and forwards them to the
 //! leader.
 
+use std::pin::pin;
 use std::time::Instant;
 
 use axum_core::response::Response;
 use quorate::{ClusterError, Level};
 use quorate_api::cluster::{AddMember, LeaderIs, MemberAdded, MemberChanged, Transfer};
+use quorate_api::problem::ProblemCode;
 
 use crate::app::{App, within};
 use crate::call::Call;
 use crate::config::host_and_port;
+use crate::interrupt::Interrupt;
 use crate::problem::{Failure, json};
 
 /// `POST /v1/cluster/transfer`: hands the leadership to another node.
@@ -74,15 +77,25 @@ async fn ask_leader<T>(
     request: impl Future<Output = Result<T, ClusterError>>,
 ) -> Result<T, Failure> {
     let (begun, timeout) = (Instant::now(), call.timeout()?);
+    let interrupt = Interrupt::register(app, call)?;
     if timeout.is_some() {
         let known = app.node.wait(|status| status.leader != 0 || status.removed);
-        if within(timeout, known).await.is_none() {
+        if interrupt.guard(within(timeout, known)).await?.is_none() {
             return Err(Failure::cluster(&ClusterError::NoLeader { leader: None }));
         }
     }
     let left = timeout.map(|timeout| timeout.saturating_sub(begun.elapsed()));
-    let answer = within(left, request).await.unwrap_or(Err(ClusterError::TimedOut));
-    answer.map_err(|error| Failure::cluster(&error))
+    interrupt.check()?;
+    let mut request = pin!(within(left, request));
+    let answer = match interrupt.guard(&mut request).await {
+        Ok(answer) => answer,
+        // The request itself may have removed this node, and then its response is on the way.
+        Err(reason) if reason.code() == ProblemCode::Removed => request.await,
+        // Without a leader, only the node knows whether it has sent the request. It says so when its own timeout expires.
+        Err(reason) if reason.code() == ProblemCode::NoLeader => request.await,
+        Err(reason) => return Err(reason.with_unknown_fate()),
+    };
+    answer.unwrap_or(Err(ClusterError::TimedOut)).map_err(|error| Failure::cluster(&error))
 }
 
 /// The node id in the path.

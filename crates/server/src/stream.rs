@@ -62,7 +62,7 @@ impl hyper::body::Body for Parts {
         if this.left == Some(0)
             && let Some(exchange) = this.exchange.take()
         {
-            part = exchange.answer(part, this.patience);
+            part = exchange.chunk(part, this.patience);
         }
         Poll::Ready(Some(Ok(Frame::data(part))))
     }

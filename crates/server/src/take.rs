@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::app::{App, now_ms};
 use crate::call::{Call, WriteHeaders};
+use crate::interrupt::Interrupt;
 use crate::problem::{Failure, json};
 use crate::translate;
 
@@ -45,17 +46,22 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
         (false, false) => Some(0),
     };
     let (mut looks, mut attempt) = (waits && !is_repeated, first.unwrap_or(0));
+    let mut interrupt = None;
     loop {
         let seen = async {
             let _turn = line.lock().await;
             appears(&app, &take, actor.as_deref()).await;
         };
         // Check once without a timeout, so that even a very short `wait` finds an existing instance.
-        if looks
-            && !is_there(&app, &take, actor.as_deref()).await
-            && tokio::time::timeout_at(until, seen).await.is_err()
-        {
-            break;
+        if looks && !is_there(&app, &take, actor.as_deref()).await {
+            let interrupt = match &interrupt {
+                Some(interrupt) => interrupt,
+                None => interrupt.insert(Interrupt::register(&app, &call)?),
+            };
+            // Only the wait is interrupted. A proposal runs to its end, so that the worker learns about an instance that it has taken.
+            if interrupt.guard(tokio::time::timeout_at(until, seen)).await?.is_err() {
+                break;
+            }
         }
         let command = Command::Take(take.clone());
         let outcome = match app.decide(&call, headers_of(&call, attempt)?, &machine, command, false).await? {

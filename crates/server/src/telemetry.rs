@@ -34,6 +34,8 @@ pub(crate) struct Telemetry {
     pub(crate) connections: Gauge,
     /// Connections that were refused because there were too many.
     pub(crate) connections_refused: Counter,
+    /// Connections that were closed to make room for a new one.
+    pub(crate) connections_evicted: Counter,
     /// Spans that did not reach the collector.
     #[cfg_attr(not(feature = "otlp"), expect(dead_code, reason = "only the export counts them"))]
     pub(crate) spans_dropped: Counter,
@@ -89,6 +91,12 @@ impl Telemetry {
             "connections of clients that were refused because there were too many",
             connections_refused.clone(),
         );
+        let connections_evicted = Counter::default();
+        registry.register(
+            "quorate_http_connections_evicted",
+            "connections of clients that were closed to make room for a new one",
+            connections_evicted.clone(),
+        );
         let (instances, state_bytes) = (Gauge::default(), Gauge::default());
         registry.register("quorate_instances", "instances of all machines", instances.clone());
         registry.register_with_unit(
@@ -112,6 +120,7 @@ impl Telemetry {
             state_bytes,
             connections,
             connections_refused,
+            connections_evicted,
             spans_dropped,
         }
     }

@@ -8,17 +8,17 @@ use axum_core::response::Response;
 use bytes::Bytes;
 use quorate_api::access::Role;
 use quorate_api::feed::{EventFilter, Position};
-use quorate_api::problem::{Problem, ProblemCode};
+use quorate_api::problem::Problem;
 use quorate_machine::{FeedEvent, QueryError};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use crate::access::recheck;
 use crate::app::App;
-use crate::call::Call;
+use crate::call::{Call, overloaded};
 use crate::caller::Caller;
 use crate::connection::Held;
 use crate::feed::{End, Reader};
+use crate::interrupt::Interrupt;
 use crate::problem::Failure;
 use crate::stream::Parts;
 use crate::task::boxed;
@@ -33,22 +33,30 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     let from = from.map(str::parse::<Position>).transpose().map_err(|error| {
         Failure::malformed(error.to_string(), "send the `position` of the last event that you have received")
     })?;
-    let reader = Reader::new(&app, filter, app.place(from).await?);
+    let interrupt = Interrupt::register(&app, &call)?;
+    let reader = Reader::new(&app, filter, interrupt.guard(app.place(from)).await??);
     let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
     let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
+    let (caller, held) = (call.caller.clone(), call.connection.hold());
     // The spawned task cannot leak: when the connection closes, the task's next send fails and it returns.
-    tokio::spawn(boxed(send(app, reader, call.caller.clone(), call.connection.hold(), sender)));
+    tokio::spawn(boxed(async move {
+        let end = interrupt.guard(send(app, reader, caller, held, &sender)).await;
+        if let Some(problem) = end.unwrap_or_else(|reason| Some(reason.into_problem())) {
+            let problem = serde_json::to_string(&problem).unwrap_or_default();
+            let _ = sender.send(Ok(format!("event: end\ndata: {problem}\n\n").into())).await;
+        }
+    }));
     Ok(Parts { parts, left: None, exchange, patience }.answer("text/event-stream"))
 }
 
-/// Sends events until the client disconnects, its roles are revoked, or the feed no longer keeps its next event.
+/// Sends events until the stream must end, and returns the reason. `None`: the client has disconnected.
 async fn send(
     app: App,
     mut reader: Reader,
     caller: Option<Arc<Caller>>,
     mut held: Held,
-    sender: mpsc::Sender<io::Result<Bytes>>,
-) {
+    sender: &mpsc::Sender<io::Result<Bytes>>,
+) -> Option<Problem> {
     // Begin the response by sending the client its current position in the change feed. This also shows the client that the connection works.
     let mut part = format!("retry: 1000\nid: {}\n\n", app.position(reader.place));
     let mut beat = tokio::time::interval(BEAT);
@@ -74,27 +82,21 @@ async fn send(
             },
             () = tokio::task::yield_now(), if !part.is_empty() => None,
             _ = beat.tick() => {
-                if recheck(&app, caller.as_deref()).await.is_err() {
-                    return;
-                }
                 reader.pass();
                 part.push_str(&format!("id: {}\n\n", app.position(reader.place)));
                 None
             }
-            () = sender.closed() => return,
-            () = app.stopping.cancelled() => Some(End::Failed),
+            () = sender.closed() => return None,
         };
-        if let Some(end) = &end {
-            let problem = serde_json::to_string(&problem(end)).unwrap_or_default();
-            part.push_str(&format!("event: end\ndata: {problem}\n\n"));
-        }
         // Reserve twice the size of this response chunk, because the previous chunk may still be in the connection's write buffer.
         if !held.grow_to(2 * part.len()) {
-            tracing::debug!("closing a feed stream: no memory is left for its next events");
-            return;
+            return Some(overloaded().into_problem());
         }
-        if sender.send(Ok(std::mem::take(&mut part).into())).await.is_err() || end.is_some() {
-            return;
+        if !part.is_empty() {
+            sender.send(Ok(std::mem::take(&mut part).into())).await.ok()?;
+        }
+        if let Some(end) = end {
+            return Some(problem(&end));
         }
     }
 }
@@ -108,14 +110,12 @@ pub(crate) fn may_read(caller: Option<&Caller>, event: &FeedEvent) -> bool {
 pub(crate) fn problem(end: &End) -> Problem {
     match end {
         End::Gone => Failure::query(&QueryError::Gone).into_problem(),
-        End::Failed => {
-            Problem::new(ProblemCode::Stopping, "this node is stopping", "connect to another node")
-        }
+        End::Failed => Failure::stopping().into_problem(),
     }
 }
 
 /// The interval at which a client is sent its current feed position, even without new events.
-pub(crate) const BEAT: Duration = Duration::from_secs(5);
+const BEAT: Duration = Duration::from_secs(5);
 /// The maximum number of response chunks that are buffered for the client.
 const PARTS_LEN_MAX: usize = 1;
 /// Buffered events are sent when they reach this size in bytes, even if more events are ready.

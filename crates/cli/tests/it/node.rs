@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use crate::cli::{program, quorate, write};
+use crate::cli::{Run, program, quorate, write};
 use crate::cluster::{BOUND, Dev};
 use crate::recover::Server;
 
@@ -145,6 +145,55 @@ fn requests_without_their_bodies_block_no_write() {
     let announced = announced.collect::<Vec<_>>();
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     drop(announced);
+}
+
+/// Regression test: idle connections used up the file descriptors, and the node stopped when its log needed the next segment.
+#[test]
+fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let limited = |limits: &str| {
+        let mut command = Command::new("/bin/sh");
+        command.args([
+            "-c",
+            &format!("{limits} && exec \"$@\""),
+            "sh",
+            env!("CARGO_BIN_EXE_quorate"),
+            "server",
+        ]);
+        command
+            .args(["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0", "--data-dir"])
+            .arg(dir.path());
+        command.env_clear().env("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB").stdin(Stdio::null());
+        command
+    };
+    // The node starts only because it raises its soft limit.
+    let server = Server::spawn(&mut limited("ulimit -Sn 256 && ulimit -Hn 600"));
+    server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
+    let addresses =
+        std::iter::repeat_n(server.address(), 620).chain(std::iter::repeat_n(server.peer_address(), 250));
+    let idle: Vec<_> = addresses.map(|address| TcpStream::connect(address).expect("it listens")).collect();
+    let data = format!(r#"{{"x":"{}"}}"#, "x".repeat(60_000));
+    // Two segments and a half.
+    for event in ["start", "stop", "reset"].iter().cycle().take(170) {
+        let body = format!(r#"{{"event":"{event}","data":{data}}}"#);
+        let head =
+            "POST /v1/machines/lifecycle/instances/a/proposals HTTP/1.0\r\ncontent-type: application/json";
+        let mut stream = TcpStream::connect(server.address()).expect("it listens");
+        stream.set_read_timeout(Some(BOUND)).expect("a timeout");
+        write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it reads");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("it responds");
+        assert!(response.contains("committed"), "{response}");
+    }
+    drop((idle, server));
+    let refused = Run::of(&limited("ulimit -n 256").output().expect("it runs"));
+    refused.check(2, &["err:the limit on open files is 256", "err:ulimit -n"]);
+}
+
+#[test]
+fn a_watch_that_cannot_reconnect_says_so_and_how_to_continue() {
+    let run = quorate(&["--endpoint", "127.0.0.1:1", "--timeout", "1s", "watch", "--from", "00000007-4.0"]);
+    run.check(6, &["err:cannot reconnect", "err:continue with --from 00000007-4.0", "err:127.0.0.1:1"]);
 }
 
 /// Regression test: without a quorum a command needed a minute to fail, and gave no reason (Q13).

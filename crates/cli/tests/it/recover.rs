@@ -23,7 +23,12 @@ impl Server {
     pub(crate) fn start(arguments: &[&str]) -> Server {
         let ports = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
         let arguments = [&["server"], arguments, &ports[..]].concat();
-        let mut child = program(&arguments).stderr(Stdio::piped()).spawn().expect("the program runs");
+        Server::spawn(&mut program(&arguments))
+    }
+
+    /// Runs a command that starts a node, and waits until the node listens.
+    pub(crate) fn spawn(command: &mut std::process::Command) -> Server {
+        let mut child = command.stderr(Stdio::piped()).spawn().expect("the program runs");
         let lines = lines(child.stderr.take().expect("stderr is piped"));
         let told = until(&lines, |line| line.contains("clients http"));
         let mut words = told.split_whitespace();
@@ -38,6 +43,11 @@ impl Server {
     /// The address for clients.
     pub(crate) fn address(&self) -> &str {
         &self.api
+    }
+
+    /// The address for peers.
+    pub(crate) fn peer_address(&self) -> &str {
+        &self.peer
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> Run {

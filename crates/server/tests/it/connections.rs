@@ -114,7 +114,8 @@ async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
 async fn one_connection_too_many_is_told_so() {
     let cluster = Cluster::one_with(|config| config.limits.connections_len_max = 1).await;
     let mut first = TcpStream::connect(cluster.address()).await.unwrap();
-    first.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+    // An idle connection would make room, so keep this one busy.
+    first.write_all(b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     let mut begin = [0; 15];
     first.read_exact(&mut begin).await.unwrap();
     assert_eq!(&begin, b"HTTP/1.1 200 OK");

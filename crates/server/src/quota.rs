@@ -1,0 +1,192 @@
+//! Fair shares of the resources that all clients of a server use: memory, open requests, pending proposals, and the turn for expensive work.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+
+/// The unit among which resources are shared.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum ClientId {
+    /// Everybody who has not authenticated. They count as one client, however many addresses they have.
+    Anonymous,
+    /// A source address, on a server without TLS.
+    Address(IpAddr),
+    /// The holder of a token or a certificate.
+    Principal(Arc<str>),
+}
+
+/// A limited resource. A client gets more of it only if at least as much as the client already holds stays free. So one client gets about half, a
+/// second one half of the rest, and so on. Nothing is set aside for idle clients, and a newcomer finds capacity without any preemption.
+#[derive(Debug)]
+pub(crate) struct Quota {
+    capacity: usize,
+    usage: Mutex<Usage>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    total: usize,
+    /// Invariant: no value is zero.
+    by_client: HashMap<ClientId, usize>,
+}
+
+/// A part of a [`Quota`]. It is released on drop.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    quota: Arc<Quota>,
+    client: ClientId,
+    amount: usize,
+}
+
+/// A lock that goes round-robin to the clients that wait for it, however many requests each of them has queued.
+#[derive(Debug, Default)]
+pub(crate) struct FairLock {
+    shared: Arc<AsyncMutex<()>>,
+    /// Only the request that holds its client's mutex queues for `shared`.
+    queues: Mutex<HashMap<ClientId, Weak<AsyncMutex<()>>>>,
+}
+
+/// Holds a [`FairLock`] until the last clone is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct Turn {
+    _guards: Arc<[OwnedMutexGuard<()>; 2]>,
+}
+
+impl ClientId {
+    /// The client at `address`. An IPv6 host usually controls a whole /64, so that counts as one address.
+    pub(crate) fn at(address: IpAddr) -> ClientId {
+        ClientId::Address(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address @ IpAddr::V4(_) => address,
+        })
+    }
+}
+
+impl Quota {
+    pub(crate) fn new(capacity: usize) -> Arc<Quota> {
+        Arc::new(Quota { capacity, usage: Mutex::default() })
+    }
+
+    pub(crate) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    /// An empty permit, which can grow.
+    pub(crate) fn permit(self: &Arc<Self>, client: ClientId) -> Permit {
+        Permit { quota: Arc::clone(self), client, amount: 0 }
+    }
+
+    /// Takes `amount`, unless that exceeds the client's share.
+    pub(crate) fn acquire(self: &Arc<Self>, client: ClientId, amount: usize) -> Option<Permit> {
+        let mut permit = self.permit(client);
+        permit.grow(amount, 0).then_some(permit)
+    }
+
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        // No update can panic halfway, so a poisoned lock is safe to use.
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Permit {
+    /// Takes `amount` more, if the client's usage and `headroom` stay free afterwards.
+    #[must_use]
+    pub(crate) fn grow(&mut self, amount: usize, headroom: usize) -> bool {
+        if amount == 0 {
+            return true;
+        }
+        let mut usage = self.quota.usage();
+        let held = usage.by_client.get(&self.client).copied().unwrap_or(0);
+        if held.saturating_add(headroom).saturating_add(amount) > self.quota.capacity - usage.total {
+            return false;
+        }
+        usage.total += amount;
+        usage.by_client.insert(self.client.clone(), held + amount);
+        self.amount += amount;
+        true
+    }
+
+    pub(crate) fn amount(&self) -> usize {
+        self.amount
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut usage = self.quota.usage();
+        usage.total -= self.amount;
+        if let Some(held) = usage.by_client.get_mut(&self.client) {
+            *held -= self.amount;
+            if *held == 0 {
+                usage.by_client.remove(&self.client);
+            }
+        }
+    }
+}
+
+impl FairLock {
+    pub(crate) async fn lock(&self, client: ClientId) -> Turn {
+        let queue = {
+            let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            let entry = queues.entry(client).or_default();
+            let queue = entry.upgrade().unwrap_or_default();
+            *entry = Arc::downgrade(&queue);
+            queue
+        };
+        let own = queue.lock_owned().await;
+        Turn { _guards: Arc::new([Arc::clone(&self.shared).lock_owned().await, own]) }
+    }
+}
+
+impl Turn {
+    /// Runs `work`, and then drops this clone.
+    pub(crate) fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        work()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::{ClientId, FairLock, Quota};
+
+    fn client(name: &str) -> ClientId {
+        ClientId::Principal(name.into())
+    }
+
+    #[test]
+    fn each_greedy_client_gets_half_of_what_is_left() {
+        let quota = Quota::new(64);
+        let take_all = |name| std::iter::from_fn(|| quota.acquire(client(name), 1)).collect::<Vec<_>>();
+        let permits = ["ann", "bob", "cy"].map(take_all);
+        assert_eq!(permits.each_ref().map(Vec::len), [32, 16, 8]);
+        drop(permits);
+        assert!(quota.usage().by_client.is_empty());
+        assert!(quota.acquire(client("ann"), 64).is_some());
+    }
+
+    #[test]
+    fn an_ipv6_network_is_one_client() {
+        let at = |address: &str| ClientId::at(address.parse().unwrap());
+        assert_eq!(at("2001:db8::1"), at("2001:db8::2"));
+        assert_ne!(at("2001:db8::1"), at("2001:db8:0:1::1"));
+        assert_eq!(at("::ffff:10.0.0.1"), at("10.0.0.1"));
+        assert_ne!(at("::ffff:10.0.0.1"), at("::ffff:10.0.0.2"));
+    }
+
+    #[tokio::test]
+    async fn a_long_queue_of_one_client_delays_another_by_one_turn() {
+        let (lock, order) = (FairLock::default(), Mutex::new(Vec::new()));
+        let work = async |name| {
+            let _turn = lock.lock(client(name)).await;
+            tokio::task::yield_now().await;
+            order.lock().unwrap().push(name);
+        };
+        tokio::join!(work("ann"), work("ann"), work("ann"), work("bob"));
+        assert_eq!(*order.lock().unwrap(), ["ann", "bob", "ann", "ann"]);
+    }
+}

@@ -1,0 +1,83 @@
+//! gRPC calls pass the same admission checks as HTTP requests.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use crate::h2::{GRPC, H2, REFLECTION, Secure, bounded, prefix};
+use crate::support::Cluster;
+
+const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const METHODS: [&str; 5] = [
+    "/quorate.v1.Quorate/Get",
+    "/quorate.v1.Quorate/Watch",
+    "/quorate.v1.Quorate/Backup",
+    "/quorate.v1.Quorate/ProposeAll",
+    REFLECTION,
+];
+
+#[tokio::test]
+async fn no_method_answers_for_an_unknown_host() {
+    let cluster = Cluster::one().await;
+    let mut client = H2::plain(&cluster.servers[0]).await;
+    client.host = "evil.example";
+    for path in METHODS.into_iter().chain([HEALTH]) {
+        client.call(path, &[]).ends_with("unknown_host", path).await;
+    }
+}
+
+#[tokio::test]
+async fn a_call_without_credentials_is_refused_before_its_message_arrives() {
+    let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
+    for token in [None, Some("wrong")] {
+        let client = secure.connect(token).await;
+        for path in METHODS {
+            client.open("POST", path, GRPC, prefix(1 << 20)).ends_with("unauthenticated", path).await;
+        }
+    }
+    let listed = secure.connect(Some("ann")).await.call(REFLECTION, &[(7, "*")]).read().await;
+    assert!(listed.contains("quorate.v1.Quorate"), "{listed}");
+}
+
+#[tokio::test]
+async fn probes_need_no_credentials_and_accept_only_small_requests() {
+    let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
+    let client = secure.connect(None).await;
+    let checked = client.call(HEALTH, &[]).read().await;
+    assert!(checked.contains(r#""grpc-status": "0""#), "{checked}");
+    client.open("POST", HEALTH, GRPC, prefix(1 << 20)).ends_with("too_large", "a large message").await;
+    client.open("POST", HEALTH, GRPC, prefix(0).repeat(2)).ends_with("malformed", "a second message").await;
+    client.open("GET", "/livez", "text/plain", vec![0; 8 << 10]).ends_with("too_large", "a large body").await;
+}
+
+#[tokio::test]
+async fn incomplete_messages_count_against_the_memory_budget() {
+    for path in [METHODS[0], METHODS[3]] {
+        let cluster = Cluster::one_with(|config| {
+            (config.limits.body_bytes_max, config.limits.http_bytes_max) = (256 << 10, 1 << 20);
+            config.timeouts.body = Duration::from_secs(3_600);
+        })
+        .await;
+        let client = H2::plain(&cluster.servers[0]).await;
+        client.open("POST", path, GRPC, prefix(257 << 10)).ends_with("too_large", path).await;
+        let mut calls = JoinSet::new();
+        for _ in 0..16 {
+            let mut call = client.open("POST", path, GRPC, [prefix(200 << 10), vec![0; 199 << 10]].concat());
+            calls.spawn(async move { call.ends_with("overloaded", path).await });
+        }
+        // The budget has room for five of these messages at most.
+        for _ in 0..11 {
+            bounded(calls.join_next()).await.unwrap().unwrap();
+        }
+        assert_eq!(cluster.post("/v1/machines/lifecycle/instances", "{}").await.0, 201);
+    }
+}
+
+#[tokio::test]
+async fn a_message_that_does_not_arrive_ends_the_call() {
+    let cluster = Cluster::one_with(|config| config.timeouts.body = Duration::from_millis(50)).await;
+    let client = H2::plain(&cluster.servers[0]).await;
+    for path in METHODS.into_iter().chain([HEALTH]) {
+        client.open("POST", path, GRPC, prefix(100)).ends_with("too_slow", path).await;
+    }
+}

@@ -1,0 +1,199 @@
+//! Every request that waits or streams ends with the reason: shutdown, revocation, removal of the node, or no leader.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::h2::{GRPC, H2, Open, REFLECTION, Secure, bounded, message};
+use crate::support::{Cluster, get};
+
+const INSTANCES: &str = "/v1/machines/lifecycle/instances";
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Opens one request of each kind that waits or streams.
+async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
+    let take = [(1, "lifecycle"), (2, "Stopped"), (3, "reset"), (6, "1h")];
+    let mut all = vec![
+        (
+            "take",
+            client.post("/v1/machines/lifecycle/take?wait=1h", r#"{"state":"Stopped","event":"reset"}"#),
+        ),
+        ("gRPC Take", client.call("/quorate.v1.Quorate/Take", &take)),
+        ("watch", client.get("/v1/watch")),
+        ("batch", client.open("POST", "/v1/proposals", "application/x-ndjson", "\n")),
+        ("gRPC Watch", client.call("/quorate.v1.Quorate/Watch", &[])),
+        ("gRPC ProposeAll", client.open("POST", "/quorate.v1.Quorate/ProposeAll", GRPC, "")),
+        ("gRPC reflection", client.open("POST", REFLECTION, GRPC, message(&[(7, "*")]))),
+        ("gRPC health", client.call("/grpc.health.v1.Health/Watch", &[])),
+    ];
+    for (what, stream) in &mut all[2..] {
+        assert_eq!(stream.status().await, 200, "{what}");
+    }
+    all
+}
+
+async fn all_end_with(code: &str, all: Vec<(&str, Open)>) {
+    for (what, mut request) in all {
+        request.ends_with(code, what).await;
+    }
+}
+
+/// Starts three nodes, and returns them with the index of the leader.
+async fn three() -> (Cluster, usize) {
+    let cluster = Cluster::three().await;
+    for server in &cluster.servers {
+        server.node().wait(|status| status.feature_level >= 4).await.unwrap();
+    }
+    let leader = cluster.servers[0].node().wait(|status| status.leader != 0).await.unwrap().leader;
+    (cluster, usize::try_from(leader).unwrap() - 1)
+}
+
+/// Writes about 3 MB of events and history, more than the buffers of a stream hold.
+async fn write_much(client: &H2) {
+    for id in 0..5 {
+        assert_eq!(client.post(INSTANCES, &json!({ "id": id.to_string() }).to_string()).status().await, 201);
+        for event in ["start", "stop", "reset"].iter().cycle().take(9) {
+            let body = json!({ "event": event, "data": { "x": "x".repeat(60_000) } }).to_string();
+            assert_eq!(client.post(&format!("{INSTANCES}/{id}/proposals"), &body).status().await, 200);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_shutdown_ends_all_requests() {
+    let secure = Secure::start(|config| config.timeouts.shutdown = HOUR).await;
+    let all = open_all(&secure.connect(Some("ann")).await).await;
+    bounded(async { tokio::join!(secure.cluster.stop(), all_end_with("stopping", all)) }).await;
+}
+
+/// A node stops by itself after a fatal error, for example when it has diverged.
+#[tokio::test]
+async fn a_node_that_stops_ends_all_requests() {
+    let secure = Secure::start(|_| ()).await;
+    let all = open_all(&secure.connect(Some("ann")).await).await;
+    secure.cluster.servers[0].node().stop_at_once().await;
+    all_end_with("stopping", all).await;
+}
+
+#[tokio::test]
+async fn a_revocation_ends_all_requests_of_the_principal_and_no_others() {
+    let secure = Secure::start(|_| ()).await;
+    let bob = secure.connect(Some("bob")).await;
+    let mut other = bob.get("/v1/watch");
+    assert_eq!(other.status().await, 200);
+    let mut all = open_all(&secure.connect(Some("ann")).await).await;
+    // The health service needs no credentials.
+    all.pop();
+    secure.revoke("ann").await;
+    all_end_with("unauthenticated", all).await;
+    assert_eq!(bob.post(INSTANCES, r#"{"id":"later"}"#).status().await, 201);
+    assert!(other.read_until("later").await.contains("later"));
+}
+
+#[tokio::test]
+async fn the_removal_of_the_node_ends_all_requests() {
+    let (cluster, leader) = three().await;
+    let follower = (leader + 1) % 3;
+    let all = open_all(&H2::plain(&cluster.servers[follower]).await).await;
+    let remove = get(&format!("/v1/cluster/members/{}", follower + 1)).method("DELETE");
+    let (status, body) = cluster.check_on(leader, remove.header("content-type", "application/json")).await;
+    assert_eq!(status, 200, "{body}");
+    all_end_with("removed", all).await;
+}
+
+#[tokio::test]
+async fn five_seconds_without_a_leader_end_all_requests() {
+    let (cluster, _) = three().await;
+    let client = H2::plain(&cluster.servers[0]).await;
+    let mut all = open_all(&client).await;
+    for server in &cluster.servers[1..] {
+        server.node().stop_at_once().await;
+    }
+    cluster.servers[0].node().wait(|status| status.leader == 0).await.unwrap();
+    all.push(("transfer", client.post("/v1/cluster/transfer?timeout=1h", "{}")));
+    all_end_with("no_leader", all).await;
+}
+
+#[tokio::test]
+async fn an_election_does_not_end_a_watch() {
+    let (cluster, leader) = three().await;
+    let follower = &cluster.servers[(leader + 1) % 3];
+    let (client, opened) = (H2::plain(follower).await, Instant::now());
+    let mut watch = client.get("/v1/watch");
+    assert_eq!(watch.status().await, 200);
+    cluster.servers[leader].node().stop_at_once().await;
+    bounded(async {
+        while !matches!(client.post(INSTANCES, r#"{"id":"later"}"#).status().await, 201 | 409) {}
+    })
+    .await;
+    let seen = watch.read_until("later").await;
+    // On an overloaded host, an election can take so long that the watch is right to end.
+    assert!(seen.contains("later") || opened.elapsed() >= Duration::from_secs(5), "{seen}");
+}
+
+#[tokio::test]
+async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
+    let secure = Secure::start(|config| config.timeouts.answer = HOUR).await;
+    let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
+    let mut stalled =
+        vec![("watch", ann.get("/v1/watch")), ("gRPC Watch", ann.call("/quorate.v1.Quorate/Watch", &[]))];
+    for (_, stream) in &mut stalled {
+        assert_eq!(stream.status().await, 200);
+    }
+    write_much(&bob).await;
+    let mut backup = ann.call("/quorate.v1.Quorate/Backup", &[]);
+    assert_eq!(backup.status().await, 200);
+    stalled.push(("gRPC Backup", backup));
+    assert_eq!(bob.get("/v1/backup").status().await, 429);
+
+    secure.revoke("ann").await;
+    // The node releases the backup although its reader is still stalled.
+    bounded(async {
+        while bob.get("/v1/backup").status().await != 200 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+    assert_eq!(bob.post(INSTANCES, r#"{"id":"secret"}"#).status().await, 201);
+    for (what, mut stream) in stalled {
+        assert!(!stream.ends_with("unauthenticated", what).await.contains("secret"), "{what}");
+    }
+}
+
+/// Lines for one instance wait for each other, and advance only as the client reads their responses.
+#[tokio::test]
+async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
+    let secure = Secure::start(|config| config.timeouts.answer = HOUR).await;
+    let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
+    assert_eq!(bob.post(INSTANCES, r#"{"id":"a"}"#).status().await, 201);
+    let mut witness = ann.get("/v1/watch?id=none");
+    let line = |event| format!("{}\n", json!({ "machine": "lifecycle", "id": "a", "event": event }));
+    let lines = ["start", "stop", "reset"].map(line).concat().repeat(1_300);
+    let mut batch = ann.open("POST", "/v1/proposals", "application/x-ndjson", lines);
+    assert_eq!((witness.status().await, batch.status().await), (200, 200));
+    secure.revoke("ann").await;
+    witness.ends_with("unauthenticated", "watch").await;
+    let node = secure.cluster.servers[0].node();
+    let revision =
+        async || node.read(|state| state.instance("lifecycle", "a").unwrap().revision).await.unwrap();
+    let before = revision().await;
+    batch.ends_with("unauthenticated", "batch").await;
+    assert!(revision().await <= before + 1, "only the line in flight may still be applied");
+}
+
+#[tokio::test]
+async fn stalled_readers_do_not_delay_a_shutdown() {
+    let secure =
+        Secure::start(|config| (config.timeouts.answer, config.timeouts.shutdown) = (HOUR, HOUR)).await;
+    let connect = async || secure.connect(Some("ann")).await;
+    let mut stalled =
+        vec![connect().await.get("/v1/watch"), connect().await.call("/quorate.v1.Quorate/Watch", &[])];
+    for stream in &mut stalled {
+        assert_eq!(stream.status().await, 200);
+    }
+    write_much(&connect().await).await;
+    let mut backup = connect().await.get("/v1/backup");
+    assert_eq!(backup.status().await, 200);
+    bounded(secure.cluster.stop()).await;
+    assert!(backup.read().await.contains("broken"), "a cut backup must not look complete");
+}

@@ -115,5 +115,6 @@ export class Client {
     event: string,
     options?: { waitMs?: number; where?: string; data?: Record<string, unknown> },
   ): Promise<Outcome | null>;
+  /** Continues on another node if one fails. Throws `no_answer` if no node has served the feed for `timeoutMs`. */
   watch(options?: { machine?: string; id?: string; state?: string; position?: string }): AsyncGenerator<Event>;
 }

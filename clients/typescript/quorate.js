@@ -142,11 +142,16 @@ export class Client {
     }
   }
 
-  /** Yields all changes from now on, or all changes after `options.position`. If a node fails, the client resumes from its last position on another node. */
+  /**
+   * Yields all changes from now on, or all changes after `options.position`. If a node fails or ends the stream, the client resumes from its last
+   * position on another node. Throws `no_answer` if no node has served the feed for `timeoutMs`, and the server's error if the watch is refused.
+   */
   async *watch(options = {}) {
     const { machine, id, state } = check(options, "machine", "id", "state", "position");
     let { position } = options;
-    for (let failures = 1; ; failures++) {
+    let [failures, failingSince] = [0, undefined];
+    for (;;) {
+      let attempted = Date.now();
       const silence = new AbortController();
       let timer;
       // A healthy node sends data regularly, even if nothing changes. Abort the connection after 15 seconds without data.
@@ -160,9 +165,10 @@ export class Client {
         const answer = await fetch(url, { headers: this.#headers({}), signal: silence.signal });
         if (!answer.ok) {
           const problem = problemOf(await answer.text());
-          if (answer.status < 500) throw problem;
+          if (answer.status < 500 && answer.status !== 429) throw problem;
           throw new Error(problem.message);
         }
+        [failures, failingSince, attempted] = [0, undefined, undefined];
         let text = "";
         for await (const part of answer.body.pipeThrough(new TextDecoderStream())) {
           expect();
@@ -179,10 +185,13 @@ export class Client {
         }
       } catch (error) {
         if (error instanceof QuorateError) throw error;
+        failures++;
+        failingSince ??= attempted ?? Date.now();
         // Without a position in the change feed, a new connection would silently skip the changes made during the outage. So throw an error after one
         // attempt at each endpoint, instead of retrying forever.
-        if (position === undefined && failures >= this.#endpoints.length) {
-          throw new QuorateError("no_answer", `no node gives the feed: ${error.cause?.message ?? error.message}`);
+        if (failures >= this.#endpoints.length && (position === undefined || Date.now() - failingSince >= this.#timeoutMs)) {
+          const hint = position === undefined ? "" : `resume from position ${position}`;
+          throw new QuorateError("no_answer", `the watch cannot connect to any node: ${error.cause?.message ?? error.message}`, hint);
         }
       } finally {
         clearTimeout(timer);

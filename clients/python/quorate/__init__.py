@@ -204,9 +204,14 @@ class Client:
             after = taken["after"]  # type: ignore[typeddict-item]
 
     def watch(self, machine: Optional[str] = None, id: Optional[str] = None, *, state: Optional[str] = None, position: Optional[str] = None) -> Iterator[Event]:
-        """All changes from now on, or after a position. If a node fails, this goes on with another one, and misses nothing."""
-        failures = 0
+        """All changes from now on, or after a position. If a node fails or ends the stream, this continues on another one, and misses nothing.
+
+        Raises QuorateError with the code `no_answer` if no node has served the feed for the client's timeout, and with the server's code if the watch is
+        refused (`compacted`, `unauthenticated`). To resume, pass the `position` of the last event.
+        """
+        failures, failing_since = 0, None
         while True:
+            attempted = time.monotonic()
             query = urllib.parse.urlencode(_given(machine=machine, id=id, state=state, **{"from": position}))
             connection = self._connect(self._endpoints[self._first], 15)
             try:
@@ -214,11 +219,14 @@ class Client:
                 answer = connection.getresponse()
                 if answer.status != 200:
                     problem = _problem(answer.read())
-                    if answer.status < 500:
+                    if answer.status < 500 and answer.status != 429:
                         raise problem
                     raise OSError(str(problem))
+                failures, failing_since, attempted = 0, None, None
                 data, passed = None, position
                 for line in answer:
+                    if not line.endswith(b"\n"):
+                        break  # The stream was cut within a line.
                     name, _, value = line.decode().rstrip("\n").partition(": ")
                     if name == "data":
                         data = json.loads(value)
@@ -237,10 +245,12 @@ class Client:
                         data = None
             except (OSError, http.client.HTTPException) as error:
                 failures += 1
+                failing_since = failing_since or attempted or time.monotonic()
                 # Without a position in the change feed, a new connection would silently skip the changes made during the outage. So raise an error
                 # after one attempt at each endpoint, instead of retrying forever.
-                if position is None and failures >= len(self._endpoints):
-                    raise QuorateError("no_answer", f"no node gives the feed: {error}") from None
+                if failures >= len(self._endpoints) and (position is None or time.monotonic() - failing_since >= self._timeout):
+                    hint = f"resume from position {position}" if position else ""
+                    raise QuorateError("no_answer", f"the watch cannot connect to any node: {error}", hint) from None
             finally:
                 connection.close()
             self._next()

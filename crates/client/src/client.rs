@@ -164,6 +164,11 @@ impl Client {
         all.into_iter().map(|(_, endpoint)| endpoint).collect()
     }
 
+    /// How long a watch tries to reconnect: the call timeout, or 30 s without one.
+    pub(crate) fn reconnect_timeout(&self) -> Duration {
+        self.call_timeout.unwrap_or(Duration::from_secs(30))
+    }
+
     /// The delays between attempts.
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
         &self.shared.retry

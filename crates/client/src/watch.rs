@@ -1,7 +1,7 @@
 //! Follows the change feed of a cluster. If a connection breaks, the client continues on another node after the last event.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -27,6 +27,10 @@ pub struct Watch {
     text: Vec<u8>,
     ready: VecDeque<Event>,
     failed_rounds: u32,
+    /// The endpoint of the last stream. It is tried last, because it has ended that stream.
+    previous: Option<String>,
+    /// When the current attempts to connect began.
+    connecting_since: Option<Instant>,
 }
 
 /// The `data` field of a server-sent event: a change, or the error that ends the stream.
@@ -49,6 +53,8 @@ impl Client {
             text: Vec::new(),
             ready: VecDeque::new(),
             failed_rounds: 0,
+            previous: None,
+            connecting_since: None,
         }
     }
 }
@@ -59,10 +65,12 @@ impl Watch {
         self.position
     }
 
-    /// The next event. Waits until there is one, even while no node answers. If this is cancelled, no event is lost.
+    /// The next event. If a node fails or ends the stream, the watch continues on another one. If this is cancelled, no event is lost.
     ///
     /// # Errors
     /// `Refused` with the code `compacted`: the events after the position are no longer kept. Read the present state, and watch from now on.
+    /// `Refused` with another code: for example, the token was revoked.
+    /// `NotAccepted`: no node has served the feed for the client's call timeout (30 s without one). Call `next` again to keep trying; no event is lost.
     /// `Malformed`: the next event cannot be parsed. It is not skipped.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
@@ -128,10 +136,19 @@ impl Watch {
         let path = with_query("/v1/watch".to_owned(), &query);
         let call = Call { takes_timeout: false, ..call(Method::GET, path) };
         let mut failures = Vec::new();
-        for endpoint in self.client.endpoints_from("") {
+        let since = *self.connecting_since.get_or_insert_with(Instant::now);
+        let mut endpoints = self.client.endpoints_from("");
+        if let Some(previous) = &self.previous {
+            endpoints.sort_by_key(|endpoint| endpoint.authority() == previous);
+            // A node ends all its streams at once, so spread the reconnects.
+            let delay = self.client.retry_policy().delay_bound(1);
+            tokio::time::sleep(Jitter::from_entropy().up_to(delay)).await;
+        }
+        for endpoint in endpoints {
             let kind = match self.client.exchange().open(&endpoint, &call, PATIENCE).await {
                 Ok(body) => {
                     (self.open, self.failed_rounds) = (Some((endpoint.authority().to_owned(), body)), 0);
+                    (self.previous, self.connecting_since) = (Some(endpoint.authority().to_owned()), None);
                     return Ok(());
                 }
                 Err(FailureKind::Problem(status @ 400..=428, problem)) => {
@@ -143,9 +160,11 @@ impl Watch {
             Failure { endpoint: endpoint.authority().to_owned(), kind }.add_to(&mut failures);
         }
         self.failed_rounds += 1;
-        if self.position.is_none() {
-            // Fail instead of retrying. The watch has no feed position yet, so a retry would silently miss the events that occur meanwhile.
-            let attempts = u32::try_from(failures.len()).unwrap_or(u32::MAX);
+        // Without a position, a later connection would silently miss the events that occur meanwhile, so fail at once.
+        if self.position.is_none() || since.elapsed() >= self.client.reconnect_timeout() {
+            let per_round = u32::try_from(self.client.endpoints_from("").len()).unwrap_or(u32::MAX);
+            let attempts = per_round.saturating_mul(std::mem::take(&mut self.failed_rounds));
+            self.connecting_since = None;
             return Err(ClientError::NotAccepted { attempts, failures });
         }
         let delay = self.client.retry_policy().delay_bound(self.failed_rounds);

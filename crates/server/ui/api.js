@@ -63,33 +63,56 @@ const exact = (_, value, { source } = {}) => (Number.isInteger(value) && !Number
 
 /**
  * Watches the changes that match `filter` and calls `take` for each, until `signal` aborts. If `most` is set, reads at most `most` changes per second
- * and skips the rest. This limits the load on the cluster.
+ * and skips the rest. This limits the load on the cluster. While it cannot reconnect, the page says so.
  */
 export async function follow(filter, signal, take, most = Infinity) {
+  const notice = document.querySelector("#feed-notice");
+  const report = (why) => {
+    const text = why ? `Live updates have stopped: ${why}. Reconnecting; you can also open the console of another node.` : "";
+    notice.hidden = !why;
+    if (notice.textContent !== text) notice.textContent = text;
+  };
+  signal.addEventListener("abort", () => report());
   let position;
   while (!signal.aborted) {
+    const silence = new AbortController();
+    let timer;
+    // A healthy node sends its position every five seconds.
+    const expect = () => {
+      clearTimeout(timer);
+      timer = setTimeout(() => silence.abort(), 15_000);
+    };
     try {
+      expect();
       const query = new URLSearchParams({ ...filter, ...(position && { from: position }) });
-      const answer = await fetch(`/v1/watch?${query}`, { headers: headers(), signal });
-      // Status 410: the cluster no longer stores the changes after `position`. Skip them and watch only new changes.
-      if (answer.status === 410) position = undefined;
-      if (answer.ok) position = await read(answer.body, position, take, most);
+      const answer = await fetch(`/v1/watch?${query}`, { headers: headers(), signal: AbortSignal.any([signal, silence.signal]) });
+      if (answer.ok) {
+        report();
+        position = await read(answer.body, position, take, most, expect, report);
+      } else if (answer.status === 410) {
+        // The cluster no longer stores the changes after `position`. Skip them and watch only new changes.
+        position = undefined;
+      } else {
+        report((await answer.json()).detail);
+      }
     } catch {
-      // The request failed, for example because the node is unreachable. The loop retries after a pause.
+      if (!signal.aborted) report("this node does not answer");
     }
+    clearTimeout(timer);
     if (most < Infinity) position = undefined;
     await pause(most < Infinity ? 1000 : 500);
   }
 }
 
-/** Reads server-sent events until the stream ends, and returns the last position. */
-async function read(body, position, take, most) {
+/** Reads server-sent events until the stream ends, and returns the last position. Calls `alive` for each chunk, and `ended` with the server's reason. */
+async function read(body, position, take, most, alive, ended) {
   const [reader, decoder] = [body.getReader(), new TextDecoder()];
   let text = "";
   try {
     for (;;) {
       const { done, value } = await reader.read();
       if (done) return position;
+      alive();
       const events = (text + decoder.decode(value, { stream: true })).split("\n\n");
       text = events.pop();
       for (const lines of events) {
@@ -98,6 +121,7 @@ async function read(body, position, take, most) {
         position = field("id: ") ?? position;
         const event = JSON.parse(field("data: ") ?? "null", exact);
         if (event?.position) take(event);
+        else if (event) ended(event.detail);
         if (event?.position && --most <= 0) return void reader.cancel();
       }
     }

@@ -41,14 +41,14 @@ fn folder(name: &str) -> PathBuf {
 
 /// The client library under test: the Rust client in this process, or the Python or TypeScript client in a child process.
 pub(crate) enum Driver {
-    Rust(quorate_client::Client, Option<Watch>),
+    Rust(quorate_client::Client, Box<Option<Watch>>),
     Other(Child, ChildStdin, BufReader<ChildStdout>),
 }
 
 impl Driver {
     pub(crate) fn start(language: &str, endpoints: &str) -> Driver {
         let (program, script) = match language {
-            "rust" => return Driver::Rust(connect_patiently(endpoints), None),
+            "rust" => return Driver::Rust(connect_patiently(endpoints), Box::default()),
             "python" => ("python3", "driver.py"),
             _ => ("node", "driver.js"),
         };

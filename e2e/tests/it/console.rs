@@ -299,3 +299,27 @@ fn a_reader_sees_no_button_that_would_be_refused() {
         assert_eq!(found, refunds, "{name}");
     }
 }
+
+#[test]
+#[ignore = "needs chromium"]
+fn the_page_says_when_live_updates_stop() {
+    let mut browser = Browser::start().expect("chromium starts");
+    let dir = tempfile::tempdir().expect("a folder");
+    let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
+    browser.open(&dev.console).expect("it opens");
+    browser.wait("document.querySelector('nav')").expect("the page");
+    browser.value("location.hash = '#/feed'").expect("a view");
+    let order = |action: &str| {
+        format!(
+            "Promise.all([2, 3].map((node) => fetch(`/dev/nodes/${{node}}/{action}`, \
+             {{ method: 'POST', headers: {{ 'Content-Type': 'application/json' }} }}))).then(() => true)"
+        )
+    };
+    // The page talks to node 1, which keeps running without a quorum.
+    browser.value(&order("kill")).expect("two nodes die");
+    browser.wait("document.body.innerText.includes('Live updates have stopped')").expect("the page says so");
+    browser.value(&order("start")).expect("they start");
+    browser.wait("!document.body.innerText.includes('Live updates have stopped')").expect("it reconnects");
+    run(&dev, &["create", "lifecycle/later"]);
+    browser.wait("document.querySelector('main').innerText.includes('later')").expect("it follows again");
+}

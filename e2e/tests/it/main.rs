@@ -26,3 +26,4 @@ mod retries;
 mod shared;
 mod slow_link;
 mod stale;
+mod watch;

@@ -14,7 +14,7 @@ use crate::output::{moment, number};
 use crate::stderr::{note, warn};
 use crate::target;
 
-/// `watch [MACHINE[/ID]]`: prints each change until the user stops it.
+/// `watch [MACHINE[/ID]]`: prints each change until the user stops it, or no node has served the feed for `--timeout`.
 pub(crate) async fn watch(
     context: &mut Context,
     target: Option<&str>,
@@ -26,10 +26,13 @@ pub(crate) async fn watch(
     let mut watch = context.client.watch(filter, from);
     let mut is_first = true;
     let mut signals = Signals::new()?;
-    loop {
+    let ended = loop {
         let event = tokio::select! {
-            event = watch.next() => event?,
-            () = signals.stop() => break,
+            event = watch.next() => match event {
+                Ok(event) => event,
+                Err(error) => break Err(error),
+            },
+            () = signals.stop() => break Ok(Exit::Ok),
         };
         if !context.output.is_table() {
             context.output.value(&event)?;
@@ -41,11 +44,15 @@ pub(crate) async fn watch(
             }
             context.output.line(&line(&event))?;
         }
-    }
-    if let Some(position) = watch.position() {
+    };
+    let is_cut_off = matches!(ended, Err(ClientError::NotAccepted { .. }));
+    if let Some(position) = watch.position().filter(|_| ended.is_ok() || is_cut_off) {
+        if is_cut_off {
+            warn("the watch cannot reconnect to any node");
+        }
         note(&format!("continue with --from {position}"));
     }
-    Ok(Exit::Ok)
+    Ok(ended?)
 }
 
 fn line(event: &Event) -> String {

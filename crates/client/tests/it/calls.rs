@@ -480,6 +480,27 @@ async fn a_feed_that_breaks_within_an_event_has_it_once() {
 }
 
 #[tokio::test]
+async fn a_watch_continues_on_another_node_and_reports_when_none_serves_it() {
+    let end = format!("event: end\ndata: {}\n\n", problem("no_leader", "not_accepted"));
+    let first =
+        Fake::start(vec![says(200, &format!("{}{end}", event(5, "a"))), says(200, &event(6, "first"))]).await;
+    let second = Fake::start(vec![says(200, &event(6, "second"))]).await;
+    let mut watch = client(&[&first, &second]).watch(EventFilter::default(), None);
+    for id in ["a", "second"] {
+        assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some(id));
+    }
+    assert!(second.seen()[0].contains("from=00000007-5.0"), "{:?}", second.seen());
+
+    let (_socket, deaf) = deaf_port();
+    let mut watch =
+        client_of(&[deaf]).within(Duration::from_millis(100)).watch(EventFilter::default(), watch.position());
+    let error =
+        tokio::time::timeout(BOUND, watch.next()).await.expect("it gives up").expect_err("no node runs");
+    assert!(matches!(error, ClientError::NotAccepted { .. }), "{error}");
+    assert_eq!(watch.position(), "00000007-6.0".parse().ok());
+}
+
+#[tokio::test]
 async fn a_letter_of_an_event_that_arrives_in_two_parts_stays_whole() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound socket has an address");

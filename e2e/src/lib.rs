@@ -235,6 +235,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// Restarts a node with other settings, which replace [`Options::settings`], and waits until it is ready.
+    ///
+    /// # Errors
+    /// If the node does not shut down cleanly or does not start.
+    pub fn reconfigure(&mut self, node: usize, settings: &'static str) -> Result<()> {
+        self.stop(node)?;
+        self.options.settings = settings;
+        self.write_config(node)?;
+        self.run(node)?;
+        self.wait_ready(node)
+    }
+
     /// Kills a node with SIGKILL.
     ///
     /// # Errors

@@ -37,6 +37,7 @@ impl Raft {
         {
             self.on_election_timeout();
         }
+        self.on_failover_tick(elapsed);
     }
 
     /// No leader was heard for an election timeout: stands for election, if this node can lead.
@@ -93,6 +94,7 @@ impl Raft {
         let timeout = self.config.election_timeout_ticks;
         let lacks = u64::from(PRIORITY_MAX.saturating_sub(self.config.priority));
         let delay = timeout * lacks / (2 * u64::from(PRIORITY_MAX));
+        self.suspicion = None;
         self.election_elapsed_ticks = 0;
         self.election_due_ticks = timeout + self.rng.below(timeout) + delay;
         assert!(self.election_due_ticks < 2 * timeout + delay, "the random share is below one timeout");
@@ -187,6 +189,13 @@ impl Raft {
     /// term can adopt it. Otherwise that pre-candidate would be refused for ever.
     pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId) {
         let hears_leader = self.hears_leader() && !planted::is(Bug::PreVoteWhileLeaderLives);
+        if hears_leader {
+            self.remember_early_request(from, term, Message::PreVoteRequest { last });
+        }
+        if term == self.hard_state.term.next() && self.outranks(from, last) {
+            // The rival may have refused this node's request before it suspected the leader too.
+            return self.send_in(term, from, Message::PreVoteRequest { last: self.log.last });
+        }
         let would_hear = term > self.hard_state.term && !hears_leader;
         let lacks = would_hear && self.binding_last() > last;
         if lacks && self.donate(from, last) {
@@ -196,6 +205,9 @@ impl Raft {
         let granted = may_win && !self.withholds_vote(term, Ground::Silence);
         if may_win && !granted {
             self.note_withheld(from);
+        }
+        if granted {
+            self.yield_to_pre_candidate();
         }
         let term = if granted { term } else { self.hard_state.term };
         self.send_in(term, from, Message::PreVoteResponse { granted });
@@ -222,6 +234,8 @@ impl Raft {
         match quorum::poll_result(&membership, |node| role.votes.get(&node).copied()) {
             PollResult::Won if stands => self.become_leader(),
             PollResult::Won => self.campaign(Ground::Silence),
+            // Voters that have refused an early pre-vote grant it once they suspect the leader too.
+            PollResult::Lost if self.suspicion.is_some() => {}
             PollResult::Lost => self.become_follower(None, "the election was lost"),
             PollResult::Pending => {}
         }

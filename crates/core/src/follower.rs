@@ -23,6 +23,7 @@ impl Raft {
             self.become_follower(Some(leader), "the leader of the term was heard");
         }
         self.election_elapsed_ticks = 0;
+        self.suspicion = None;
         self.fitness.passed = 0;
     }
 

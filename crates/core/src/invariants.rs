@@ -48,6 +48,8 @@ pub fn check(raft: &Raft) {
     }
     assert!(raft.promised.leader.term <= raft.hard_state.term, "no promise is to a leader of a later term");
     assert!(raft.election_due_ticks >= raft.config.election_timeout_ticks, "no election timer is too short");
+    let is_leaderless = matches!(raft.role, RoleState::Follower(None) | RoleState::PreCandidate(_));
+    assert!(raft.suspicion.is_none() || is_leaderless, "a node follows no leader that it suspects");
     match &raft.role {
         RoleState::Leader(leader) => check_leader(raft, leader),
         RoleState::Follower(leader) => {

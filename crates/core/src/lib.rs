@@ -15,6 +15,8 @@
 //! (pre-vote). Only then does it raise the term, vote for itself and ask for votes. A node votes once per term, and only for a candidate whose log is
 //! at least as new as its own. It ignores candidates while it hears from a leader.
 //!
+//! A follower whose leader refuses connections starts its pre-vote at once, because the leader's process has probably died (`failover.rs`).
+//!
 //! A leader steps down if no quorum has answered for an election timeout (check-quorum). It also steps down if its own disk hangs for four election
 //! timeouts and the other nodes form a quorum without it. With pre-vote, a partly isolated node cannot depose a leader. With check-quorum, a partly
 //! isolated leader cannot block the election of a new leader.
@@ -110,6 +112,8 @@ pub mod raft;
 mod claims;
 
 mod election;
+
+mod failover;
 
 mod donation;
 

@@ -13,7 +13,7 @@ use crate::ready::{Barrier, Fact, Input, Ready, Write};
 use crate::rng::Rng;
 use crate::role::RoleState;
 use crate::snapshot::SnapshotMeta;
-use crate::state::{Fitness, Greeting, Pause, Promised, Repair};
+use crate::state::{EarlyRequest, Fitness, Greeting, Pause, Promised, Repair, Suspicion};
 use crate::status::{PeerState, PeerStatus, Role, Status};
 use crate::stored::Stored;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
@@ -59,6 +59,11 @@ pub struct Raft {
     pub(crate) election_elapsed_ticks: u64,
     /// The election timer fires after this many ticks: between one and two election timeouts, plus a delay for a low priority.
     pub(crate) election_due_ticks: u64,
+    /// Set while this node suspects that the leader has died. Invariant: only while it knows no leader and is no candidate, and only until the
+    /// term changes or the election timer restarts.
+    pub(crate) suspicion: Option<Suspicion>,
+    /// The last request for a vote or pre-vote that this node refused because it heard its leader.
+    pub(crate) early_request: Option<EarlyRequest>,
     /// The wall clock at the last tick.
     pub(crate) wall_ms: u64,
     /// Promises that this node has given to leaders, and the clock that they are measured by.
@@ -126,6 +131,8 @@ impl Raft {
             fitness: Fitness::default(),
             election_elapsed_ticks: 0,
             election_due_ticks: config.election_timeout_ticks,
+            suspicion: None,
+            early_request: None,
             wall_ms: 0,
             promised: Promised::default(),
             write_number: WriteNumber(0),
@@ -169,7 +176,11 @@ impl Raft {
             Input::SnapshotReceived(meta) => self.on_snapshot_received(meta),
             Input::Compacted { base } => self.on_compacted(base),
             Input::Dropped { peer } => self.on_dropped(peer),
-            Input::Accepted { by } => self.on_accepted(by),
+            Input::Accepted { by } => {
+                self.on_connected(by);
+                self.on_accepted(by);
+            }
+            Input::ConnectionRefused { peer } => self.on_connection_refused(peer),
             Input::OlderCopy => self.on_older_copy(),
             Input::Disowned => self.on_disowned(),
             Input::Campaign => self.on_campaign(Ground::Operator),
@@ -300,7 +311,7 @@ impl Raft {
     /// A newer term is not adopted from a pre-vote request or a granted pre-vote, because that term has not begun. And a voter that hears a leader
     /// refuses a vote request and keeps its term (thesis 4.2.3, 6.2), unless an operator or the leader asked for the election. So a node that returns
     /// after a network failure does not depose a working leader.
-    fn on_envelope(&mut self, envelope: Envelope) {
+    pub(crate) fn on_envelope(&mut self, envelope: Envelope) {
         let Envelope { from, to, term, message } = envelope;
         if to != self.config.node || from == to {
             return self.ignore(from, "the addresses do not fit this node");
@@ -318,11 +329,14 @@ impl Raft {
                 | Message::RepairResponse { .. }
         );
         if !is_of_any_term && term > self.hard_state.term {
-            if let Message::VoteRequest { ground, .. } = message {
+            if let Message::VoteRequest { last, ground } = message {
                 let hears_leader = ground == Ground::Silence && self.hears_leader();
                 let withheld = !hears_leader && self.withholds_vote(term, ground);
                 if withheld {
                     self.note_withheld(from);
+                }
+                if hears_leader {
+                    self.remember_early_request(from, term, Message::VoteRequest { last, ground });
                 }
                 if hears_leader || withheld {
                     return self.answer_vote(from, false);
@@ -418,6 +432,7 @@ impl Raft {
     pub(crate) fn adopt_term(&mut self, term: Term) {
         assert!(term > self.hard_state.term, "terms only rise");
         self.become_follower(None, "a newer term was seen");
+        self.suspicion = None;
         self.set_hard_state(HardState { term, vote: None, ..self.hard_state });
     }
 
@@ -475,7 +490,9 @@ impl Raft {
         } else {
             self.election_due_ticks.saturating_sub(self.election_elapsed_ticks)
         };
-        let due = [self.repair_deadline_ticks(), self.next_pause_ticks()];
+        // A suspecting node checks at each tick whether its lease promise has ended and its turn has come.
+        let pre_vote = self.suspicion.map(|_| 1);
+        let due = [self.repair_deadline_ticks(), self.next_pause_ticks(), pre_vote];
         due.into_iter().flatten().fold(left, u64::min).max(1)
     }
 

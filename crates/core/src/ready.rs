@@ -94,6 +94,12 @@ pub enum Input {
         /// The peer that accepted the connection.
         by: NodeId,
     },
+    /// The connection to a peer was closed, and the reconnect was refused: its process has probably died. If the peer is the leader, this node
+    /// starts a pre-vote early. The hint may be wrong, late or repeated.
+    ConnectionRefused {
+        /// The peer that refused the connection.
+        peer: NodeId,
+    },
     /// A peer has refused this node's connection, because this node's data folder is an older copy: the peer remembers a later start of this node
     /// than the folder records.
     OlderCopy,
@@ -286,6 +292,11 @@ pub enum ClusterEnd {
 /// An event in the protocol, reported for logging, metrics and the golden test scripts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Fact {
+    /// The leader refuses connections, so the node no longer regards it as alive.
+    LeaderSuspected {
+        /// The leader of the current term.
+        leader: NodeId,
+    },
     /// The node has started a pre-vote for the given term.
     PreCampaign(Term),
     /// The node stands for election in this term.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::message::Envelope;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
 /// A period in which this node does not vote (`behind.rs`). After a start, it gives the peers time to report that this node's data folder is an older
@@ -13,6 +14,23 @@ pub(crate) struct Greeting {
     pub(crate) left_ticks: u64,
     /// The peers that have accepted this node's connection.
     pub(crate) accepted_by: BTreeSet<NodeId>,
+}
+
+/// A follower's suspicion that the leader's process has died (`failover.rs`).
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Suspicion {
+    /// The leader of the current term, which has refused a connection.
+    pub(crate) leader: NodeId,
+    /// The ticks until this node starts its next pre-vote.
+    pub(crate) pre_vote_in_ticks: u64,
+}
+
+/// A request for a vote or pre-vote that arrived while this node still heard its leader (`failover.rs`).
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct EarlyRequest {
+    pub(crate) request: Envelope,
+    /// The ticks until the request is forgotten.
+    pub(crate) left_ticks: u64,
 }
 
 /// The lease promises that forbid this node to vote for a time (`lease.rs`).

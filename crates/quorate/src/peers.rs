@@ -134,6 +134,15 @@ impl Peers {
         over
     }
 
+    /// Ends the reconnect backoff of the links to `peer`, which has just shown that it is running.
+    pub(crate) fn reconnect_now(&self, peer: NodeId) {
+        let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(linked) = links.get(&peer) {
+            linked.messages.reconnect_now();
+            linked.bulk.reconnect_now();
+        }
+    }
+
     /// Queues a message.
     pub(crate) fn send(&self, to: NodeId, message: &PeerMessage) -> Result<(), Unsent> {
         let links = self.links.read().unwrap_or_else(PoisonError::into_inner);

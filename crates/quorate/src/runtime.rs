@@ -193,6 +193,9 @@ impl Loop {
                 }
             }
             PeerMessage::Introduction { members } => {
+                // A peer introduces itself on each new connection.
+                self.peers.reconnect_now(from);
+                self.replica.step(Input::PeerConnected { peer: from });
                 let membership = self.replica.raft().membership();
                 if self.directory.on_introduction(&membership, members) {
                     self.link(&membership);
@@ -368,6 +371,9 @@ impl Loop {
         let status = self.replica.raft().status();
         let (node, term) = (status.node.get(), status.term.0);
         match fact {
+            Fact::LeaderSuspected { leader } => {
+                tracing::warn!(node, term, leader = leader.get(), "the leader refuses connections");
+            }
             Fact::PreCampaign(of) => tracing::debug!(node, term, of = of.0, "asks for pre-votes"),
             Fact::Campaign(of) => tracing::info!(node, term, of = of.0, "starts an election"),
             Fact::BecameLeader(of) => {

@@ -515,7 +515,11 @@ fn connect(
 #[allow(clippy::needless_pass_by_value)] // The shape that the link wants.
 fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
     match event {
-        LinkEvent::Up { .. } | LinkEvent::Down { .. } if lane == Lane::Bulk => Mail::Nothing,
+        LinkEvent::Up { .. } | LinkEvent::Down { .. } | LinkEvent::Unreachable { .. }
+            if lane == Lane::Bulk =>
+        {
+            Mail::Nothing
+        }
         LinkEvent::Up { peer, start, .. } => Mail::Linked(peer, start),
         // The peer claims to know a later start of this node. A hostile peer could lie, so check that the start id was made
         // with this node's secret key.
@@ -528,6 +532,7 @@ fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
         }
         LinkEvent::Disowned => Mail::Done(Input::Disowned),
         LinkEvent::Down { peer, .. } => Mail::Done(Input::Dropped { peer }),
+        LinkEvent::Unreachable { peer } => Mail::Done(Input::ConnectionRefused { peer }),
     }
 }
 

@@ -160,6 +160,16 @@ pub enum Input {
     },
     /// A peer refuses the connection, because the peer does not know this node, or knows this node with a different data folder.
     Disowned,
+    /// A peer has opened a new connection to this node. Its earlier messages may be lost.
+    PeerConnected {
+        /// The peer that opened the connection.
+        peer: NodeId,
+    },
+    /// The connection to a peer was closed, and the reconnect was refused (`quorate_core::ready::Input::ConnectionRefused`).
+    ConnectionRefused {
+        /// The peer whose process has probably died.
+        peer: NodeId,
+    },
     /// Messages to this peer were dropped.
     Dropped {
         /// The peer that did not get the messages.

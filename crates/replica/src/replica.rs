@@ -205,7 +205,10 @@ impl Replica {
                 self.accepted_by.insert(peer, start);
                 self.raft.step(ready::Input::Dropped { peer });
                 self.raft.step(ready::Input::Accepted { by: peer });
+                self.resend_if_leader(peer);
             }
+            Input::PeerConnected { peer } => self.resend_if_leader(peer),
+            Input::ConnectionRefused { peer } => self.raft.step(ready::Input::ConnectionRefused { peer }),
             Input::OlderStart { peer, known } => self.on_older_start(peer, known),
             Input::Disowned => self.raft.step(ready::Input::Disowned),
             Input::Dropped { peer } => self.raft.step(ready::Input::Dropped { peer }),
@@ -409,6 +412,15 @@ impl Replica {
             PeerMessage::StatusRequest { .. }
             | PeerMessage::StatusReply { .. }
             | PeerMessage::Introduction { .. } => {}
+        }
+    }
+
+    /// A connection to or from `peer` was replaced. If `peer` leads, forwarded proposals and reads, or their
+    /// responses, may have been lost with the old one, so they are sent again now rather than after a timeout.
+    fn resend_if_leader(&mut self, peer: NodeId) {
+        if self.raft.leader() == Some(peer) {
+            self.send_to_new_leader();
+            self.ask_stale_anew(true);
         }
     }
 

@@ -11,6 +11,9 @@ pub(crate) fn count_fact(scene: &mut Scene, fact: &Fact) {
     if matches!(fact, Fact::Ignored { .. }) {
         scene.count("hostile: message refused");
     }
+    if matches!(fact, Fact::LeaderSuspected { .. }) {
+        scene.count("leader suspected after a refused connection");
+    }
     if matches!(fact, Fact::Adopted { .. }) {
         scene.count("candidate given what it lacked");
     }

@@ -237,6 +237,7 @@ impl Trial {
             | Event::MendDisk(_)
             | Event::HandOver
             | Event::Ambush
+            | Event::Reconnect { .. }
             | Event::Heal => {}
         }
         Ok(())

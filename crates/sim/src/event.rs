@@ -56,6 +56,13 @@ pub enum Event {
         /// The peer that receives the connection.
         to: NodeId,
     },
+    /// A node tries to reconnect to a peer whose process was killed. It is refused if the peer is still down and the network carries the refusal.
+    Reconnect {
+        /// The node that connects.
+        from: NodeId,
+        /// The peer that was killed.
+        to: NodeId,
+    },
     /// The disk of a node is replaced by an earlier copy of it.
     PutBack(NodeId),
     /// A node is cut off in both directions.

@@ -5,6 +5,7 @@ mod ambush;
 pub mod class;
 pub(crate) mod hostile;
 mod losses;
+mod refusals;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -140,6 +141,7 @@ impl Faults {
             Class::PowerLoss => self.crash(scene, members, anyone, true),
             Class::Kill => self.crash(scene, members, anyone, false),
             Class::Absence => self.send_away(scene, members, anyone),
+            Class::FalseRefusal => self.refuse_falsely(scene, members, target),
             Class::PowerLossOfLeader => self.crash(scene, members, target, true),
             Class::PowerLossOfAll | Class::KillOfAll => {
                 let power = class == Class::PowerLossOfAll;

@@ -48,7 +48,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 ];
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least once over many runs.
-const CONSEQUENCES: [&str; 77] = [
+const CONSEQUENCES: [&str; 78] = [
     "two processes of one node",
     "older of two processes stopped",
     "older copy of a disk put back",
@@ -58,6 +58,7 @@ const CONSEQUENCES: [&str; 77] = [
     "budget full: bytes of proposals pending",
     "budget full: bytes uncommitted",
     "candidate given what it lacked",
+    "leader suspected after a refused connection",
     "client gave up a request",
     "client found a forgotten write",
     "client sent a refused write as a new request",

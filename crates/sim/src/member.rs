@@ -412,6 +412,14 @@ impl Member {
         }
         if power {
             self.disk.crash();
+        } else {
+            // The host closes the connections of a dead process, so its peers reconnect. A host without power says nothing.
+            for from in scene.nodes.clone().into_iter().filter(|from| *from != self.node) {
+                for within_us in RECONNECTS_WITHIN_US {
+                    let delay_us = scene.delays.between(100, within_us);
+                    scene.after(delay_us, Event::Reconnect { from, to: self.node });
+                }
+            }
         }
         self.paused_until_us = 0;
         self.stalled_until_us = 0;
@@ -454,6 +462,13 @@ impl Member {
     pub fn campaign(&mut self, scene: &mut Scene) {
         if let Some(running) = &mut self.running {
             running.take(scene, Input::Campaign);
+        }
+    }
+
+    /// Tells the node that `peer` refuses connections, whether or not that is true.
+    pub(crate) fn on_connection_refused(&mut self, scene: &mut Scene, peer: NodeId) {
+        if let Some(running) = &mut self.running {
+            running.take(scene, Input::ConnectionRefused { peer });
         }
     }
 
@@ -658,6 +673,9 @@ const HOUR_US: u64 = 3_600_000_000;
 
 /// The number of compactions between two checks that the log would survive a restart.
 const LOOKED_AT_EVERY: u64 = 16;
+
+/// After a process has died, each peer tries to reconnect once within each of these times, in microseconds.
+const RECONNECTS_WITHIN_US: [u64; 3] = [4_000, 16_000, 64_000];
 
 /// How long a node that stopped by itself stays down.
 const STOPPED_PAUSE_US: u64 = 200_000;

@@ -12,7 +12,7 @@ use crate::rng::Rng;
 /// The settings of a run, all drawn from its seed.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// Whether this is a calm run, in which the only faults are follower outages. They must not change the leader or stop writes (`check::calm`).
+    /// Whether this is a calm run, in which the only faults are follower outages and false hints at a minority. They must not change the leader or stop writes (`check::calm`).
     pub calm: bool,
     /// The number of initial voters, from 1 to 5.
     pub nodes: u64,
@@ -157,17 +157,17 @@ impl Profile {
         if rng.chance(CALM_PER_MILLE) { drawn.calmed(&mut rng) } else { drawn.with_absences(&mut rng) }
     }
 
-    /// Enables long node outages in half of the runs. A separate random generator keeps the other settings unchanged.
+    /// Enables long node outages and false hints of a dead leader, each in half of the runs. A separate random generator keeps the other settings unchanged.
     fn with_absences(mut self, rng: &mut Rng) -> Profile {
         for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
-            if *class == Class::Absence {
+            if matches!(class, Class::Absence | Class::FalseRefusal) {
                 *weight = half(rng, |rng| rng.between(1, 10));
             }
         }
         self
     }
 
-    /// Turns the profile into a calm run: three or five nodes under load, where the only fault is that followers are down for a while.
+    /// Turns the profile into a calm run: three or five nodes under load, where followers are down for a while or wrongly suspect the leader.
     fn calmed(self, rng: &mut Rng) -> Profile {
         let leases = Leases { without: 0, ..self.limits.leases };
         let mut limits = Limits { leases, client_pause_us: STANDARD_PAUSE_US, ..Limits::ordinary() };
@@ -177,7 +177,10 @@ impl Profile {
         }
         let faults = Faults {
             pause_us: SECOND_US,
-            weights: CLASSES.iter().map(|class| u64::from(*class == Class::Absence)).collect(),
+            weights: CLASSES
+                .iter()
+                .map(|class| u64::from(matches!(class, Class::Absence | Class::FalseRefusal)))
+                .collect(),
             delay_mean_us: 500,
             sync_mean_us: CALM_SYNC_US,
             ..Faults::default()
@@ -532,8 +535,8 @@ const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 fn draw_weight(class: Class, rng: &mut Rng, ambush: u64) -> u64 {
     match class {
         Class::Ambush => ambush,
-        // These three fault classes get their weights later, from separate random generators.
-        Class::Hostile | Class::Absence | Class::ForeignLog => 0,
+        // These fault classes get their weights later, from separate random generators.
+        Class::Hostile | Class::Absence | Class::ForeignLog | Class::FalseRefusal => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }
 }

@@ -24,6 +24,7 @@ use crate::trace::{Trace, TraceMode};
 use crate::workload::Client;
 use crate::{healing, hits};
 
+pub mod failover;
 pub mod shapes;
 
 /// A run of one seed.
@@ -283,6 +284,7 @@ impl World {
             Event::Fault => {}
             Event::Restart(node) => member(&mut self.members, node).start(scene)?,
             Event::Handshake { from, to } => shake_hands(scene, &mut self.members, from, to),
+            Event::Reconnect { from, to } => reconnect(scene, &mut self.members, from, to),
             Event::PutBack(node) => {
                 if self.may_lose_entries() {
                     member(&mut self.members, node).put_back(&mut self.scene);
@@ -566,6 +568,13 @@ fn shake_hands(scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, from: 
         member.on_accepted(scene, from, to);
     } else {
         scene.after(HANDSHAKE_PAUSE_US, Event::Handshake { from, to });
+    }
+}
+
+/// Tells `from` that its connection is refused, if `to` is down and its host can be reached.
+fn reconnect(scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, from: NodeId, to: NodeId) {
+    if !members[&to].is_running() && scene.network.carries(from, to) && scene.network.carries(to, from) {
+        member(members, from).on_connection_refused(scene, to);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The pause before the next attempt to connect: it grows exponentially and is random, so that nodes that lost the
-//! same peer do not all return at the same moment.
+//! same peer do not all return at the same moment. A lost connection is first retried a few times in quick succession, to
+//! find out at once whether it was only reset or the peer has died.
 
 use std::time::Duration;
 
@@ -10,6 +11,10 @@ pub(crate) struct ReconnectPauses {
     max_ms: u64,
     failures: u32,
     state: u64,
+    /// The pauses of the remaining quick attempts, in milliseconds.
+    quick_ms: &'static [u64],
+    /// Limits the rate of quick reconnects: connected time earns credit, and each series of quick attempts costs some.
+    credit: Duration,
 }
 
 impl ReconnectPauses {
@@ -19,20 +24,36 @@ impl ReconnectPauses {
         let folded = (seed ^ (seed >> 64)) & u128::from(u64::MAX);
         let state = u64::try_from(folded).expect("masked to 64 bits");
         // The state must not be zero: xorshift would then return only zeros.
-        ReconnectPauses { first_ms, max_ms, failures: 0, state: state.max(1) }
+        ReconnectPauses {
+            first_ms,
+            max_ms,
+            failures: 0,
+            state: state.max(1),
+            quick_ms: &[],
+            credit: CREDIT_MAX,
+        }
     }
 
     /// Counts a failed connection attempt, and returns the time to wait before the next attempt.
     pub(crate) fn next_wait(&mut self) -> Duration {
+        if let Some((wait_ms, rest)) = self.quick_ms.split_first() {
+            self.quick_ms = rest;
+            return Duration::from_millis(*wait_ms);
+        }
         let factor = 1u64.checked_shl(self.failures.min(63)).unwrap_or(u64::MAX);
         let bound_ms = self.first_ms.saturating_mul(factor).min(self.max_ms);
         self.failures = self.failures.saturating_add(1);
         Duration::from_millis(self.random() % bound_ms.saturating_add(1))
     }
 
-    /// Resets the reconnect backoff to its initial value. Called when a long-lived connection has ended.
-    pub(crate) fn reset(&mut self) {
-        self.failures = 0;
+    /// Starts over with quick attempts after a connection that `lasted` this long, unless the peer keeps closing
+    /// its connections at once. Then the backoff continues to grow.
+    pub(crate) fn on_connection_lost(&mut self, lasted: Duration) {
+        self.credit = self.credit.saturating_add(lasted).min(CREDIT_MAX);
+        self.quick_ms = &[];
+        if let Some(credit) = self.credit.checked_sub(QUICK_COST) {
+            (self.credit, self.failures, self.quick_ms) = (credit, 0, &QUICK_MS);
+        }
     }
 
     /// Returns a pseudo-random number for the jitter of the reconnect backoff. The algorithm is xorshift* (Marsaglia 2003, Vigna 2016).
@@ -44,11 +65,34 @@ impl ReconnectPauses {
     }
 }
 
+/// The pauses before the first attempts after a lost connection, in milliseconds. One attempt is not enough: a dying
+/// process may close its connections before its listener.
+const QUICK_MS: [u64; 7] = [0, 1, 2, 4, 8, 16, 32];
+/// With `CREDIT_MAX`, allows ten series of quick attempts in a row, and five a second in the long run.
+const QUICK_COST: Duration = Duration::from_millis(200);
+const CREDIT_MAX: Duration = Duration::from_secs(2);
+
 #[cfg(test)]
 mod tests {
-    use super::ReconnectPauses;
+    use std::time::Duration;
 
-    /// Each pause is random, and its upper bound doubles with each failure, up to the maximum. `reset` restores the initial bound.
+    use super::{QUICK_MS, ReconnectPauses};
+
+    #[test]
+    fn a_lost_connection_is_retried_at_once_unless_the_peer_keeps_closing_it() {
+        let mut backoff = ReconnectPauses::new(50, 1_000, 42);
+        let mut wait_after = |lasted_ms| {
+            backoff.on_connection_lost(Duration::from_millis(lasted_ms));
+            backoff.next_wait()
+        };
+        assert!((0..1_000).all(|_| wait_after(200).is_zero()), "frequent resets cause no backoff");
+        assert!(wait_after(0).is_zero(), "a peer may die right after the connection was made");
+        let waited: Duration = (0..100).map(|_| wait_after(0)).sum();
+        assert!(waited > Duration::from_secs(20), "100 useless connections took only {waited:?}");
+        assert!(wait_after(1_000).is_zero());
+    }
+
+    /// Each pause is random, and its upper bound doubles with each failure, up to the maximum. A lost connection restores the initial bound.
     #[test]
     fn waits_grow_to_the_limit_with_full_jitter() {
         let mut backoff = ReconnectPauses::new(10, 1_000, 42);
@@ -60,7 +104,8 @@ mod tests {
             largest = largest.max(wait);
         }
         assert!(largest > 900, "with full jitter some of 190 waits come near the limit, not only {largest}");
-        backoff.reset();
+        backoff.on_connection_lost(Duration::from_secs(1));
+        assert_eq!(QUICK_MS.map(|_| backoff.next_wait()), QUICK_MS.map(Duration::from_millis));
         assert!(backoff.next_wait().as_millis() <= 10, "after a success the first bound holds again");
     }
 

@@ -46,6 +46,7 @@ pub struct TransportConfig {
     /// retransmit at growing intervals during an outage, and the connection could stall for minutes after the network is back.
     pub unacknowledged_timeout_ms: u64,
     /// The initial upper bound of the random pause before a reconnect, in milliseconds. The bound doubles after each failed attempt.
+    /// After a lost connection, a few quick attempts come first.
     pub backoff_first_ms: u64,
     /// The largest pause between two attempts to connect, in milliseconds.
     pub backoff_max_ms: u64,
@@ -166,10 +167,6 @@ impl TransportConfig {
 
     pub(crate) fn handshake_timeout(&self) -> Duration {
         Duration::from_millis(self.handshake_timeout_ms)
-    }
-
-    pub(crate) fn backoff_max(&self) -> Duration {
-        Duration::from_millis(self.backoff_max_ms)
     }
 }
 

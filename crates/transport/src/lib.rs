@@ -21,6 +21,7 @@ mod frame;
 mod handshake;
 mod listener;
 mod peer;
+mod refusals;
 mod socket;
 mod task;
 

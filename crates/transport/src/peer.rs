@@ -13,7 +13,7 @@ use quorate_core::types::{NodeId, StartId};
 use quorate_tls::{Shown as Certificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, lookup_host};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -23,6 +23,7 @@ use crate::endpoint::{Endpoint, Opener, certificate_ends, check_certificate, che
 use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode, SendError};
 use crate::frame::{Frame, WIRE_VERSION_MIN};
 use crate::handshake::{Answer, Hello, Lane, Welcome, read_message};
+use crate::refusals::Refusals;
 use crate::socket;
 use crate::task::{self, Task};
 
@@ -53,6 +54,12 @@ pub enum LinkEvent {
         peer: NodeId,
         /// Why the connection was lost, as text.
         reason: String,
+    },
+    /// The link has lost its connection, and the peer's address refuses new ones, or accepts and closes them as a proxy does. The peer's process
+    /// has probably died. Repeated for the first few attempts, because frames that the peer sent before its death may arrive after this event.
+    Unreachable {
+        /// The peer that refuses connections.
+        peer: NodeId,
     },
 }
 
@@ -121,6 +128,7 @@ impl Link {
             failures: AtomicU64::new(0),
             last_error: Mutex::new(None),
             unknown_to_peer: AtomicBool::new(false),
+            reconnect: Notify::new(),
         });
         // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
         let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
@@ -143,6 +151,11 @@ impl Link {
             self.shared.frames_dropped.fetch_add(1, Ordering::Relaxed);
         }
         result
+    }
+
+    /// Ends the current or the next pause between two connection attempts. Call it when the peer is known to be running again.
+    pub fn reconnect_now(&self) {
+        self.shared.reconnect.notify_one();
     }
 
     /// The state of the link.
@@ -205,6 +218,8 @@ struct LinkState {
     last_error: Mutex<Option<String>>,
     /// Whether the peer refused the last connection because it does not know this node as a member.
     unknown_to_peer: AtomicBool,
+    /// Ends the pause before the next connection attempt.
+    reconnect: Notify,
 }
 
 /// The background task of one outgoing connection. It connects to the peer, sends the queued frames, and reconnects when the connection is lost.
@@ -221,20 +236,21 @@ struct Worker {
 impl Worker {
     async fn run<M>(mut self, inbox: mpsc::Sender<M>, wrap: impl Fn(LinkEvent) -> M) {
         let stop = self.stop.clone();
+        let mut refusals = Refusals::default();
         let work = async {
             while !self.waiting.is_closed() {
                 match self.connect().await {
                     Ok((stream, certificate, up)) => {
                         let since = Instant::now();
                         self.serve(stream, certificate, up, &inbox, &wrap).await;
-                        // Only a long-lived connection resets the backoff. Otherwise a peer that closes each connection
-                        // at once would cause many reconnects a second.
-                        if since.elapsed() >= self.endpoint.config.backoff_max() {
-                            self.backoff.reset();
-                        }
+                        self.backoff.on_connection_lost(since.elapsed());
+                        refusals.on_connection_lost();
                     }
                     Err(error) => {
                         self.note_failure(&error);
+                        if refusals.on_failed_attempt(&error) {
+                            let _ = inbox.send(wrap(LinkEvent::Unreachable { peer: self.shared.peer })).await;
+                        }
                         if let LinkError::Refused(Refusal {
                             code: RefusalCode::UnknownNode | RefusalCode::OtherIncarnation,
                             ..
@@ -255,7 +271,7 @@ impl Worker {
                         }
                     }
                 }
-                tokio::time::sleep(self.backoff.next_wait()).await;
+                self.pause().await;
             }
         };
         tokio::select! {
@@ -264,6 +280,19 @@ impl Worker {
         }
         self.shared.connected.store(false, Ordering::Release);
         self.discard_queue();
+    }
+
+    /// Waits before the next connection attempt.
+    async fn pause(&mut self) {
+        let wait = self.backoff.next_wait();
+        // Part of the pause is always kept, or two nodes that drop each other's connections would wake each other without end.
+        let kept = wait.min(PAUSE_MIN);
+        if !kept.is_zero() {
+            tokio::time::sleep(kept).await;
+        }
+        if wait > kept {
+            let _ = timeout(wait.saturating_sub(kept), self.shared.reconnect.notified()).await;
+        }
     }
 
     /// Serves a new connection until it is lost.
@@ -508,6 +537,9 @@ async fn write_all(
         Err(_) => Err(LinkError::Timeout { doing: DOING, after_ms: write_timeout_ms }),
     }
 }
+
+/// The part of a pause between connection attempts that [`Link::reconnect_now`] does not cut.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// The maximum number of IP addresses to try when connecting to a peer's host name.
 const ADDRESSES_MAX: usize = 8;

@@ -8,6 +8,7 @@ mod clock;
 mod console;
 mod copies;
 mod disk;
+mod failover;
 mod faults;
 mod history;
 mod hostile;

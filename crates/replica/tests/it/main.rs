@@ -12,6 +12,7 @@ mod chance;
 mod cluster;
 mod codec;
 mod divergence;
+mod failover;
 mod full_disk;
 mod harness;
 mod hostile;

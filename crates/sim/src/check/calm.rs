@@ -1,4 +1,4 @@
-//! The check for calm runs, in which followers go down for a while and operators transfer the leadership, but nothing else fails. The
+//! The check for calm runs, in which followers go down for a while, a minority wrongly suspects the leader, and operators transfer the leadership, but nothing else fails. The
 //! leader always has a quorum, so it must stay until a transfer, and clients must be able to write all the time.
 
 use quorate_core::types::Index;
@@ -16,12 +16,23 @@ pub(crate) struct Calm {
     committed: Index,
     /// The last time that the commit index advanced, in microseconds. Pauses in commits are measured from this time.
     moved_us: u64,
+    /// The time of the last false hint that the leader has died, in microseconds.
+    misled_us: u64,
 }
 
 impl Calm {
     /// Records that a follower goes down. The check then allows no change of leader until the next request for a leadership transfer.
     pub(crate) fn on_absence(&mut self, leaders: u64) {
         self.leaders_max = leaders;
+    }
+
+    /// Whether a minority may get a false hint now; if so, records it. Hints in quick succession could add up to a majority.
+    pub(crate) fn may_mislead(&mut self, now_us: u64, timeout_us: u64) -> bool {
+        let may = now_us >= WARM_US.max(self.misled_us + timeout_us);
+        if may {
+            self.misled_us = now_us;
+        }
+        may
     }
 
     /// Records a request for a leadership transfer, which allows one more change of leader.

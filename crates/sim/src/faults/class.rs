@@ -44,6 +44,8 @@ pub enum Class {
     SlowLink,
     /// The connections of one node are reset: the messages in flight are lost.
     Reset,
+    /// Some nodes are told that the leader refuses connections, although it is running.
+    FalseRefusal,
     /// The network drops all messages of one kind.
     KindLost,
     /// Large messages do not pass, small ones do.
@@ -107,7 +109,7 @@ pub enum Class {
 }
 
 /// All classes of fault that the simulator can schedule.
-pub const CLASSES: [Class; 50] = [
+pub const CLASSES: [Class; 51] = [
     Class::PowerLoss,
     Class::Kill,
     Class::PowerLossOfLeader,
@@ -158,6 +160,7 @@ pub const CLASSES: [Class; 50] = [
     Class::OlderCopy,
     Class::ForeignLog,
     Class::SecondProcess,
+    Class::FalseRefusal,
 ];
 
 impl Class {
@@ -184,6 +187,7 @@ impl Class {
             Class::Constrained => "shape: constrained election",
             Class::SlowLink => "slow link",
             Class::Reset => "connection reset",
+            Class::FalseRefusal => "false hint that the leader has died",
             Class::KindLost => "one kind of message lost",
             Class::LargeLost => "large messages lost",
             Class::LargeLostOfLeader => "large messages of the leader lost",

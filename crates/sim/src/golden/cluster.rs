@@ -531,6 +531,7 @@ fn is_empty(ready: &Ready, applied: Index) -> bool {
 
 fn describe_fact(fact: &Fact) -> String {
     match fact {
+        Fact::LeaderSuspected { leader } => format!("suspects {leader}"),
         Fact::PreCampaign(term) => format!("asks for pre-votes in {term}"),
         Fact::Campaign(term) => format!("asks for votes in {term}"),
         Fact::BecameLeader(term) => format!("leads {term}"),

@@ -75,6 +75,10 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("mend", [name]) => cluster.mend(node(name)?),
         ("image", [name]) => cluster.copy_disk(node(name)?),
         ("rollback", [name]) => cluster.put_back(node(name)?),
+        ("refused", [name, peer]) => {
+            cluster.turn(node(name)?, vec![Input::ConnectionRefused { peer: node(peer)? }])
+        }
+        ("connected", [name, peer]) => cluster.turn(node(name)?, vec![Input::Accepted { by: node(peer)? }]),
         ("outdated", [name]) => cluster.turn(node(name)?, vec![Input::OlderCopy]),
         ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
         (

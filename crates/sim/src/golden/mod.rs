@@ -48,6 +48,8 @@
 //! | `image N` | saves a copy of N's disk |
 //! | `rollback N` | replaces N's disk with the saved copy; N must be down |
 //! | `outdated N` | tells N that it runs on an older copy of its disk |
+//! | `refused N M` | tells N that M has closed its connection and refuses a new one |
+//! | `connected N M` | tells N that M has accepted a connection |
 //! | `messages on`, `messages off` | starts or stops printing each delivered message |
 //! | `expect N WORDS` | fails unless N's status line contains WORDS |
 //!

@@ -102,7 +102,7 @@ impl Shape {
 }
 
 /// A profile of five nodes under load, with the standard clock drift and delays, and no other faults.
-fn profile(seed: u64) -> Profile {
+pub(super) fn profile(seed: u64) -> Profile {
     let standard = Profile::standard(seed);
     let faults = Faults {
         weights: Vec::new(),
@@ -118,7 +118,7 @@ fn profile(seed: u64) -> Profile {
 }
 
 /// The minimum time for which the cluster serves before the partition, in microseconds.
-const WARM_US: u64 = 2 * SECOND_US;
+pub(super) const WARM_US: u64 = 2 * SECOND_US;
 /// For `ConstrainedBehind`: how long the lagging node gets no messages from the leader before the partition. Less than an election timeout.
 const BEHIND_US: u64 = 100_000;
 /// The time limit of a measurement, as a multiple of the longest election timeout.

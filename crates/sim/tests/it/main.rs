@@ -6,6 +6,7 @@ mod corpus;
 mod damage;
 mod disks;
 mod explorer;
+mod failover;
 mod gaps;
 mod histories;
 mod links;

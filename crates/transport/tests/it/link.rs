@@ -256,6 +256,7 @@ async fn an_event_waits_for_a_full_inbox() {
         match one.event().await {
             Event::Link(LinkEvent::Up { .. }) => ups += 1,
             Event::Link(LinkEvent::Down { .. }) => downs += 1,
+            Event::Link(LinkEvent::Unreachable { .. }) => {}
             Event::Link(other @ (LinkEvent::OlderStart { .. } | LinkEvent::Disowned)) => {
                 panic!("all starts are known, but {other:?} came")
             }

@@ -7,3 +7,4 @@ mod inbound;
 mod link;
 mod support;
 mod tls;
+mod unreachable;

@@ -133,8 +133,18 @@ impl Node {
         )
     }
 
-    /// Waits for the next event in the inbox.
+    /// Waits for the next event in the inbox, skipping the repeated reports that a peer is unreachable.
     pub(crate) async fn event(&mut self) -> Event {
+        loop {
+            let event = self.any_event().await;
+            if !matches!(event, Event::Link(LinkEvent::Unreachable { .. })) {
+                return event;
+            }
+        }
+    }
+
+    /// Waits for the next event in the inbox.
+    pub(crate) async fn any_event(&mut self) -> Event {
         soon(self.inbox.recv()).await.expect("the node holds a sender")
     }
 

@@ -129,7 +129,7 @@ impl Drop for Etcd {
     }
 }
 
-type Stub = Grpc<Client<HttpConnector, tonic::body::Body>>;
+pub(crate) type Stub = Grpc<Client<HttpConnector, tonic::body::Body>>;
 
 pub(crate) fn stub(address: &str) -> Result<Stub> {
     let mut connector = HttpConnector::new();
@@ -138,8 +138,8 @@ pub(crate) fn stub(address: &str) -> Result<Stub> {
     Ok(Grpc::with_origin(client, format!("http://{address}").parse::<Uri>()?))
 }
 
-fn etcd(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+/// The commands that start three etcd members with default settings, each with its client address.
+pub(crate) fn etcd_commands(dir: &Path) -> Result<Vec<(Command, String)>> {
     let addresses = free_addresses(6)?;
     let (clients, peers) = addresses.split_at(3);
     let cluster: Vec<String> =
@@ -157,12 +157,29 @@ fn etcd(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
         ] {
             command.args([flag, value]);
         }
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        child.map(Etcd).context("starting etcd (Debian: apt install etcd-server)")
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        (command, clients[id].clone())
     };
-    let nodes = (0..3).map(start).collect::<Result<Vec<_>>>()?;
+    Ok((0..3).map(start).collect())
+}
+
+/// Writes one key, and waits for the response.
+pub(crate) async fn etcd_put(mut stub: Stub) -> Result<()> {
+    stub.ready().await.context("the connection to etcd")?;
+    let put = tonic::Request::new(Put { key: b"bench".to_vec(), value: b"x".to_vec() });
+    stub.unary(put, "/etcdserverpb.KV/Put".parse()?, ProstCodec::<Put, Nothing>::default()).await?;
+    Ok(())
+}
+
+fn etcd(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let (commands, clients): (Vec<_>, Vec<_>) = etcd_commands(dir)?.into_iter().unzip();
+    let start = |mut command: Command| {
+        command.spawn().map(Etcd).context("starting etcd (Debian: apt install etcd-server)")
+    };
+    let nodes = commands.into_iter().map(start).collect::<Result<Vec<_>>>()?;
     runtime.block_on(async {
-        let leader = leader(clients).await?;
+        let leader = leader(&clients).await?;
         let cpu = || -> Result<u64> {
             let nodes = nodes.iter().map(|node| cpu_us(node.0.id())).sum::<Result<u64>>();
             Ok(nodes? + cpu_us(std::process::id())?)
@@ -186,7 +203,7 @@ fn etcd(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
 }
 
 /// Waits until there is a leader, and returns its address.
-async fn leader(addresses: &[String]) -> Result<String> {
+pub(crate) async fn leader(addresses: &[String]) -> Result<String> {
     let begin = Instant::now();
     loop {
         for address in addresses {

@@ -4,6 +4,7 @@
 mod compare;
 mod day;
 mod embedded;
+mod failover;
 mod floor;
 mod machine;
 mod node;
@@ -14,6 +15,7 @@ mod production;
 mod reads;
 mod replies;
 mod report;
+mod resets;
 mod server;
 mod slow_clients;
 mod slow_link;
@@ -50,6 +52,8 @@ const EXAMPLES: &str = "Examples:
   quorate-bench slow-follower --window 64 --seconds 2
   quorate-bench server --window 64 --production
   quorate-bench reads --seconds 3
+  quorate-bench failover --rounds 10
+  quorate-bench resets --window 64 --seconds 300
   quorate-bench machine --instances 1000000
   quorate-bench day --window 1000 --bytes 100 --seconds 60
   quorate-bench overload --window 1000 --bytes 1000000 --seconds 10";
@@ -81,6 +85,10 @@ enum What {
     Machine(machine::MachineArgs),
     /// Quorate compared with etcd, which must be installed: rate, latency and CPU time of transitions.
     Compare(compare::CompareArgs),
+    /// Kills the leader with SIGKILL and measures the write gap, alternating between Quorate and etcd, which must be installed.
+    Failover(failover::FailoverArgs),
+    /// Resets random connections between three servers under load, and counts the elections. Fails if there was one.
+    Resets(resets::ResetsArgs),
     /// Measures only the baseline of this machine: replication over sockets with fsync, but without consensus.
     Floor(Load),
     #[command(hide = true)]
@@ -159,6 +167,13 @@ fn main() -> Result<()> {
             std::fs::remove_dir_all(&dir)?;
             result
         }
+        What::Failover(args) => {
+            let dir = processes::fresh_dir(&args.dir)?;
+            let result = failover::measure(&args, &dir);
+            std::fs::remove_dir_all(&dir)?;
+            result
+        }
+        What::Resets(args) => in_fresh_dir(&args.load, |_, dir| resets::measure(&args, dir)),
         What::Overload(load) => in_fresh_dir(&load, pressure::overload),
         What::Node(args) => node::run(args),
         What::FloorFollower { leader, path } => floor::follower(&leader, &path),

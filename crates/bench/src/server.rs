@@ -138,6 +138,16 @@ struct Decided {
 impl Cluster {
     /// Starts the servers with their data in `dir`. With `load.production`, they use TLS with new certificates in `dir/certs`.
     pub(crate) async fn start(load: &Load, window: usize, dir: &Path) -> Result<Cluster> {
+        Cluster::start_routed(load, window, dir, &|peer| Ok(peer.to_owned())).await
+    }
+
+    /// Like `start`, but the servers connect to each other at the addresses that `route` returns.
+    pub(crate) async fn start_routed(
+        load: &Load,
+        window: usize,
+        dir: &Path,
+        route: &Route<'_>,
+    ) -> Result<Cluster> {
         let certificates = load.production.then(|| dir.join("certs"));
         let mut tls = None;
         if let Some(folder) = &certificates {
@@ -152,10 +162,11 @@ impl Cluster {
             Ok::<_, anyhow::Error>(Client::new(config)?)
         };
         let mut servers = Vec::new();
-        let started = start(dir, certificates.as_deref())?;
+        let started = commands(dir, certificates.as_deref(), route)?;
         let addresses: Vec<String> = started.iter().map(|(_, api)| api.clone()).collect();
-        for (child, api) in started {
-            servers.push(Server { child, client: client(&api)? });
+        for (mut command, api) in started {
+            let client = client(&api)?;
+            servers.push(Server { child: command.spawn().context("starting a server")?, client });
         }
         for server in &servers {
             wait_ready(server).await?;
@@ -204,9 +215,13 @@ impl Cluster {
         }
     }
 
-    /// Reads the current Raft term from the metrics of a server. Used to detect leader changes.
+    /// The highest Raft term among the servers. Used to detect elections.
     pub(crate) async fn term(&self) -> Result<u64> {
-        metric(&self.client.metrics().await?, "quorate_term")
+        let mut term = 0;
+        for server in &self.servers {
+            term = term.max(metric(&server.client.metrics().await?, "quorate_term")?);
+        }
+        Ok(term)
     }
 
     /// Returns three running totals:
@@ -225,8 +240,15 @@ impl Cluster {
     }
 }
 
-/// Starts three `quorate server` processes that form a cluster. Returns each process with the address on which it listens for clients.
-fn start(dir: &Path, certificates: Option<&Path>) -> Result<Vec<(Child, String)>> {
+/// Maps the address on which a server listens for peers to the address that its peers connect to.
+pub(crate) type Route<'a> = dyn Fn(&str) -> Result<String> + 'a;
+
+/// The commands that start three `quorate server` processes as one cluster, each with the address on which it listens for clients.
+pub(crate) fn commands(
+    dir: &Path,
+    certificates: Option<&Path>,
+    route: &Route<'_>,
+) -> Result<Vec<(Command, String)>> {
     let binary = std::env::current_exe()?.with_file_name("quorate");
     ensure!(
         binary.exists(),
@@ -236,8 +258,10 @@ fn start(dir: &Path, certificates: Option<&Path>) -> Result<Vec<(Child, String)>
     let addresses = free_addresses(6)?;
     let members: Vec<String> = (1..)
         .zip(addresses.chunks(2))
-        .map(|(id, pair)| format!("{{ id = {id}, peer = \"{}\", api = \"{}\" }}", pair[0], pair[1]))
-        .collect();
+        .map(|(id, pair)| {
+            Ok(format!("{{ id = {id}, peer = \"{}\", api = \"{}\" }}", route(&pair[0])?, pair[1]))
+        })
+        .collect::<Result<_>>()?;
     let members = members.join(", ");
     let collector = certificates.map(|_| production::collector()).transpose()?;
     (1..)
@@ -260,8 +284,7 @@ fn start(dir: &Path, certificates: Option<&Path>) -> Result<Vec<(Child, String)>
             std::fs::write(&config, text + &more.unwrap_or_default())?;
             let mut command = Command::new(&binary);
             command.args(["server", "--config"]).arg(&config).stdin(Stdio::null()).stdout(Stdio::null());
-            let child = command.spawn().context("starting a server")?;
-            Ok((child, pair[1].clone()))
+            Ok((command, pair[1].clone()))
         })
         .collect()
 }

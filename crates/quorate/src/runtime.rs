@@ -371,9 +371,7 @@ impl Loop {
         let status = self.replica.raft().status();
         let (node, term) = (status.node.get(), status.term.0);
         match fact {
-            Fact::LeaderSuspected { leader } => {
-                tracing::warn!(node, term, leader = leader.get(), "the leader refuses connections");
-            }
+            Fact::LeaderSuspected { leader } => tell_suspected(node, term, *leader),
             Fact::PreCampaign(of) => tracing::debug!(node, term, of = of.0, "asks for pre-votes"),
             Fact::Campaign(of) => tracing::info!(node, term, of = of.0, "starts an election"),
             Fact::BecameLeader(of) => {
@@ -434,9 +432,7 @@ impl Loop {
             | Fact::StateLost { .. }
             | Fact::CommittedElsewhere { .. }
             | Fact::Repaired { .. }
-            | Fact::Whole => {
-                tell_damage(node, term, fact);
-            }
+            | Fact::Whole => tell_damage(node, term, fact),
             Fact::Clock { node: whose, by_ms, is_off } => tell_clock(node, whose.get(), *by_ms, *is_off),
             Fact::Ignored { .. } => unreachable!("it closes a connection, which is told there"),
         }
@@ -538,6 +534,10 @@ fn tell_members(node: u64, index: u64, members: &Membership) {
     let (voters, learners) = (names(&members.voters), names(&members.learners));
     let leaving = names(&members.voters_outgoing);
     tracing::info!(node, index, ?voters, ?leaving, ?learners, "members");
+}
+
+fn tell_suspected(node: u64, term: u64, leader: NodeId) {
+    tracing::warn!(node, term, leader = leader.get(), "the leader refuses connections");
 }
 
 fn tell_withheld(node: u64, from: NodeId, after_start: bool) {

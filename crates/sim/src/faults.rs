@@ -198,19 +198,28 @@ impl Faults {
             Class::Hostile => hostile::speak(scene, members, anyone, &mut self.rng),
             Class::OlderCopy | Class::SecondProcess => self.copy_disk(scene, members, class, anyone),
             Class::Members => self.change_members(scene, members, anyone, target),
-            Class::Transfer => {
-                let to = if self.rng.chance(500) { Some(self.pick(scene)) } else { None };
-                let asked = if self.rng.chance(500) { target } else { anyone };
-                let Some(member) = members.get_mut(&asked) else { return false };
-                let struck = member.on_cluster(scene, ClusterRequest::Transfer { to });
-                // Test that a transfer ends the lease. With its incoming links cut, the old leader cannot learn of its successor,
-                // so it would serve stale reads if it kept the lease.
-                if scene.profile.limits.leases.drift_percent > 0 && self.rng.chance(500) {
-                    isolate(scene, asked, false, true);
-                }
-                struck
-            }
+            Class::Transfer => self.transfer(scene, members, anyone, target),
         }
+    }
+
+    /// An operator asks a node for a leadership transfer.
+    fn transfer(
+        &mut self,
+        scene: &mut Scene,
+        members: &mut BTreeMap<NodeId, Member>,
+        anyone: NodeId,
+        target: NodeId,
+    ) -> bool {
+        let to = if self.rng.chance(500) { Some(self.pick(scene)) } else { None };
+        let asked = if self.rng.chance(500) { target } else { anyone };
+        let Some(member) = members.get_mut(&asked) else { return false };
+        let struck = member.on_cluster(scene, ClusterRequest::Transfer { to });
+        // Test that a transfer ends the lease. With its incoming links cut, the old leader cannot learn of its successor,
+        // so it would serve stale reads if it kept the lease.
+        if scene.profile.limits.leases.drift_percent > 0 && self.rng.chance(500) {
+            isolate(scene, asked, false, true);
+        }
+        struck
     }
 
     /// Copies the disk of a node. Later the copy replaces the disk, or a second process starts on it. This fault needs at least three

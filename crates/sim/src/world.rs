@@ -321,10 +321,7 @@ impl World {
             | Event::Isolate(_)
             | Event::WakeOlderCopy { .. } => {}
             Event::MendDisk(node) => member(&mut self.members, node).disk().heal(),
-            Event::Heal => {
-                scene.announce("net", || "all links are joined".into());
-                scene.network.heal();
-            }
+            Event::Heal => heal_links(scene),
         }
         self.watch_calm()
     }
@@ -569,6 +566,11 @@ fn shake_hands(scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>, from: 
     } else {
         scene.after(HANDSHAKE_PAUSE_US, Event::Handshake { from, to });
     }
+}
+
+fn heal_links(scene: &mut Scene) {
+    scene.announce("net", || "all links are joined".into());
+    scene.network.heal();
 }
 
 /// Tells `from` that its connection is refused, if `to` is down and its host can be reached.

@@ -75,10 +75,7 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("mend", [name]) => cluster.mend(node(name)?),
         ("image", [name]) => cluster.copy_disk(node(name)?),
         ("rollback", [name]) => cluster.put_back(node(name)?),
-        ("refused", [name, peer]) => {
-            cluster.turn(node(name)?, vec![Input::ConnectionRefused { peer: node(peer)? }])
-        }
-        ("connected", [name, peer]) => cluster.turn(node(name)?, vec![Input::Accepted { by: node(peer)? }]),
+        ("refused" | "connected", [name, peer]) => connect(cluster, verb, node(name)?, node(peer)?),
         ("outdated", [name]) => cluster.turn(node(name)?, vec![Input::OlderCopy]),
         ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
         (
@@ -87,6 +84,13 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ) => disk(cluster, verb, node(name)?),
         _ => Err("this is no command of golden scripts".into()),
     }
+}
+
+/// Tells `node` the result of its attempt to connect to `peer`.
+fn connect(cluster: &mut Cluster, verb: &str, node: NodeId, peer: NodeId) -> Result<(), String> {
+    let input =
+        if verb == "refused" { Input::ConnectionRefused { peer } } else { Input::Accepted { by: peer } };
+    cluster.turn(node, vec![input])
 }
 
 /// Executes the script commands for membership changes and leadership transfers.

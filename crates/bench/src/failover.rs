@@ -93,7 +93,7 @@ async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Du
 /// comes at least `duration` after the very first one.
 async fn write_for(system: System, stubs: &[Stub], duration: Duration) -> Result<()> {
     let (begin, mut first_acknowledged) = (Instant::now(), None);
-    let (mut writes, mut last_error) = (JoinSet::new(), None);
+    let (mut writes, mut last_error) = (JoinSet::new(), "none".to_owned());
     let mut interval = tokio::time::interval(WRITE_EVERY);
     let mut stubs = stubs.iter().cycle();
     while begin.elapsed() < duration + TIMEOUT {
@@ -104,11 +104,11 @@ async fn write_for(system: System, stubs: &[Stub], duration: Duration) -> Result
             Some(written) = writes.join_next() => match written? {
                 Ok(()) if first_acknowledged.get_or_insert_with(Instant::now).elapsed() >= duration => return Ok(()),
                 Ok(()) => {}
-                Err(error) => last_error = Some(error),
+                Err(error) => last_error = format!("{error:#}"),
             }
         }
     }
-    bail!("no write was acknowledged within {TIMEOUT:?}; the last error: {last_error:?}")
+    bail!("no write was acknowledged within {TIMEOUT:?}; the last error: {last_error}")
 }
 
 #[derive(Copy, Clone, Debug)]
@@ -123,7 +123,8 @@ impl System {
             return compare::etcd_put(stub).await;
         }
         stub.ready().await.context("the connection to Quorate")?;
-        let create = tonic::Request::new(Create { machine: "lifecycle".to_owned() });
+        let create =
+            tonic::Request::new(Create { machine: "lifecycle".to_owned(), context: "{}".to_owned() });
         let path = "/quorate.v1.Quorate/Create".parse()?;
         let response = stub.unary(create, path, ProstCodec::<Create, Created>::default()).await?.into_inner();
         ensure!(response.outcome == "created", "{response:?}");
@@ -180,6 +181,8 @@ fn median(mut values: Vec<f64>) -> f64 {
 struct Create {
     #[prost(string, tag = "1")]
     machine: String,
+    #[prost(string, tag = "3")]
+    context: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,8 +1,8 @@
-//! A voter that holds less than it acknowledged, because its data folder is an older copy: it was restored from a snapshot of a file system
-//! or a virtual machine. Such a node has forgotten entries that a leader has counted, and votes that a candidate has counted. If it voted,
-//! a candidate that lacks committed entries could win. (Thesis 3.6.1 and 3.8 rely on the memory of every voter.)
+//! Members that have lost data: the data folder is empty, or an older copy from a snapshot of a file system or a virtual machine. Such a node has
+//! forgotten entries that a leader has counted, its term, and votes that a candidate has counted. Raft relies on all three (thesis 3.6.1, 3.8).
 //!
-//! The loss is found in two ways:
+//! The loss is found in three ways:
+//! - *By the node.* Every empty node that did not take part in the bootstrap assumes a loss ([`crate::bootstrap`]).
 //! - *By the leader.* A heartbeat names the last entry that the follower has acknowledged in this term. A follower that does not hold that
 //!   entry has lost it.
 //! - *By any other node.* Each start of a node has a number and a random value, which peers write down. A peer refuses the connection of a
@@ -10,17 +10,21 @@
 //!   time for this, a node that has just started neither votes nor stands for election until all other voters have accepted it, or an
 //!   election timeout has passed.
 //!
-//! A node that knows of its loss is *behind*. It persists this flag with its term and vote. From then on it neither votes nor stands for
-//! election, and the leader does not count it, but it receives entries as usual. It is no longer behind when it durably holds all entries
-//! that the leader held when the leader first heard of this loss. They include every entry that was committed with the help of a lost
-//! acknowledgement. This is also true if the leader counts a lost acknowledgement shortly before it hears of the loss.
+//! A node that knows of its loss is *behind*, and persists this flag with its term and vote. It does not vote, stand for election or count in
+//! quorums. It reports the loss to the leader, and rejoins once it holds an entry that the leader appended *after* the report and committed
+//! *without* it (ADR 37). Catching up with just any leader would not do, because a forgotten vote may have deposed that leader. The new entry
+//! settles both kinds of forgotten promises:
+//! - Its commit proves that the leader was still current, so the log up to it holds every entry that a lost acknowledgement helped to commit.
+//! - A candidate that holds a forgotten vote asked for it before the entry existed. The quorum that stores the entry refuses that candidate.
 //!
-//! Two losses cannot be noticed: a vote for a candidate that no reachable node has heard of, and acknowledgements that only unreachable
-//! nodes have seen. See docs/backups.md.
+//! With exactly two voters no quorum exists without the node. But every commit and every election needed the other voter, which therefore has
+//! forgotten nothing. So the node may vote for it, and rejoins as soon as it holds the new entry.
+//!
+//! An older copy goes unnoticed if only unreachable nodes could tell. See docs/backups.md.
 
 use std::collections::BTreeSet;
 
-use crate::entry::HardState;
+use crate::entry::{HardState, Payload};
 use crate::message::Loss;
 use crate::planted::{self, Bug};
 use crate::raft::Raft;
@@ -36,7 +40,7 @@ impl Raft {
     /// If the node already knows that it has lost data (`behind`), it also picks a new random id for its reports of that loss to the leader.
     pub(crate) fn begin_greeting(&mut self) {
         if self.hard_state.behind {
-            return self.draw_loss();
+            self.draw_loss();
         }
         let left_ticks = self.config.greeting_ticks;
         if left_ticks > 0 && !self.other_voters().is_empty() && !planted::is(Bug::VotesBeforeGreeting) {
@@ -50,7 +54,6 @@ impl Raft {
     pub(crate) fn on_accepted(&mut self, by: NodeId) {
         let voters = self.other_voters();
         if let Some(greeting) = &mut self.greeting
-            && !self.hard_state.behind
             && voters.contains(&by)
         {
             greeting.accepted_by.insert(by);
@@ -67,20 +70,22 @@ impl Raft {
         }
     }
 
-    /// Handles a refused connection: the peer remembers a different data folder for this node's id, or does not know this node as a member.
-    ///
-    /// If this node's log holds only the bootstrap entry, the node assumes that its data was deleted. The node then marks itself as behind and does
-    /// not vote. Without this rule, several empty nodes could elect a leader and start a second, empty cluster.
-    pub(crate) fn on_disowned(&mut self) {
-        if self.log.last == EntryId::new(0, 1) {
-            self.on_older_copy();
-        }
+    /// Whether this node may vote: not during the wait after a start, and not while it is behind, unless the candidate is the only other voter. Only
+    /// the candidate can tell, because this node's membership may be missing or outdated.
+    pub(crate) fn may_vote(&self, two_voters: bool) -> bool {
+        self.may_stand() || self.greeting.is_none() && two_voters
     }
 
-    /// Whether this node may vote for `candidate`: not during the wait after a start, and not while it is behind. Exception: a node that is
-    /// behind may vote for the only other voter. Each commit needed both voters, so the other voter holds all committed entries.
-    pub(crate) fn may_vote_for(&self, candidate: NodeId) -> bool {
-        self.may_stand() || self.greeting.is_none() && self.other_voters() == [candidate]
+    /// The other voter, if this node is one of exactly two and no change of voters is under way.
+    pub(crate) fn only_other_voter(&self) -> Option<NodeId> {
+        let (node, membership) = (self.config.node, self.membership());
+        let is_pair = !membership.is_joint() && membership.voters.len() == 2 && membership.is_voter(node);
+        membership.voters.iter().copied().find(|voter| is_pair && *voter != node)
+    }
+
+    /// Whether this node may accept and acknowledge entries. While it is behind, the leader must first confirm that it does not count them.
+    pub(crate) fn may_acknowledge(&self) -> bool {
+        !self.hard_state.behind || self.loss_known_in == Some(self.hard_state.term)
     }
 
     /// Whether this node may stand for election: the wait after its start is over, and it is not known to have lost acknowledged entries.
@@ -105,7 +110,7 @@ impl Raft {
     /// The node then marks itself as behind, but only if `seal` is valid. A valid seal proves that the node has answered a heartbeat of this term.
     ///
     /// `loss` is the leader's answer to a data loss that this node has reported. It names the entry up to which the node must catch up. Once that
-    /// entry is persisted, the node clears its `behind` flag.
+    /// entry is persisted and committed, the node clears its `behind` flag.
     pub(crate) fn check_held(&mut self, held: EntryId, seal: u64, loss: Option<Loss>) -> bool {
         if !self.agrees_at(held) && !planted::is(Bug::LossNotNoticed) {
             if seal == self.seal(self.hard_state.term) {
@@ -113,10 +118,13 @@ impl Raft {
             }
             return false;
         }
-        let is_answer =
-            |loss: &Loss| self.hard_state.behind && self.greeting.is_none() && loss.number == self.loss;
-        let Some(loss) = loss.filter(is_answer) else { return true };
-        let has_caught_up = loss.through.index <= self.log.persisted() && self.agrees_at(loss.through);
+        let Some(loss) = loss.filter(|loss| self.hard_state.behind && loss.number == self.loss) else {
+            return true;
+        };
+        self.loss_known_in = Some(self.hard_state.term);
+        let is_held = loss.through.index <= self.log.persisted() && self.agrees_at(loss.through);
+        let is_settled = loss.through.index <= self.commit || self.only_other_voter() == self.leader();
+        let has_caught_up = is_held && is_settled;
         if has_caught_up || planted::is(Bug::TrustedBeforeCaughtUp) {
             self.loss = 0;
             // The node may have voted in this term and lost that vote with its data. To prevent a second vote, record a vote for the current leader.
@@ -136,8 +144,11 @@ impl Raft {
     /// Returns the reason to refuse a heartbeat if it is forged. A heartbeat counts as forged if both conditions hold:
     /// - It claims that this node has acknowledged the entry `held`, but the log lacks that entry.
     /// - It carries a keyed hash (`seal` is not 0), but this node did not create that hash for `term`.
+    ///
+    /// The key of the hash is lost with the disk. So a node that is behind forgives the leader, and any node forgives the leaders of earlier terms.
     pub(crate) fn refute_held(&self, term: Term, held: EntryId, seal: u64) -> Option<&'static str> {
-        let is_forged = !self.agrees_at(held) && seal != 0 && seal != self.seal(term);
+        let may_be_for_old_disk = self.hard_state.behind || term < self.hard_state.term;
+        let is_forged = !may_be_for_old_disk && !self.agrees_at(held) && seal != 0 && seal != self.seal(term);
         is_forged.then_some("the sender names an acknowledgement that this node never gave")
     }
 
@@ -165,21 +176,31 @@ impl Raft {
     }
 
     /// Picks a new random id for reporting this node's data loss to the leader. The leader repeats the id in its answers, so the node can ignore
-    /// answers to earlier reports. Also blocks this node from voting for one election timeout.
+    /// answers to earlier reports.
     fn draw_loss(&mut self) {
         self.loss = 1 + self.rng.below(LOSS_NUMBER_MAX);
-        let left_ticks = self.config.election_timeout_ticks;
-        self.greeting = Some(Greeting { left_ticks, accepted_by: BTreeSet::new() });
+        self.loss_known_in = None;
     }
 
     /// Handles the data loss report in a peer's response to heartbeat `round`. If the peer has lost acknowledged entries, `number` is a random id of
     /// that loss. Otherwise `number` is 0.
     pub(crate) fn on_loss_told(&mut self, from: NodeId, round: u64, number: u64) {
-        let last = self.log.last;
-        let Some(progress) = self.role.peer_mut(from) else { return };
-        if progress.on_loss_told(round, number, last) && number == 0 {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let Some(progress) = leader.peers.get_mut(&from) else { return };
+        if progress.on_loss_told(round, number, leader.round, self.log.last) && number == 0 {
             // The peer has caught up, so its acknowledgements count for the commit index again.
             self.advance_commit();
+        }
+    }
+
+    /// Appends a no-op if a peer needs a new entry to rejoin and no proposal has supplied one. The leader calls this once for each tick, which
+    /// bounds the entries that a faulty peer can cause.
+    pub(crate) fn append_for_rejoin(&mut self) {
+        let (leader, last) = (self.role.lead(), self.log.last.index);
+        let is_needed =
+            leader.peers.values().filter_map(|peer| peer.loss).any(|loss| loss.through.index > last);
+        if is_needed && leader.transfer.is_none() && !self.takes_nothing() {
+            self.append_own(Payload::Noop, self.wall_ms);
         }
     }
 }

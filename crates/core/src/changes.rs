@@ -110,7 +110,8 @@ impl Raft {
 
     /// Refuses a change after which no quorum would answer: it could be neither completed nor undone.
     fn check_alive(&self, next: &Membership) -> Result<(), ClusterRefusal> {
-        let is_alive = |peer: &Progress| peer.silent_ticks < self.config.election_timeout_ticks;
+        let is_alive =
+            |peer: &Progress| peer.silent_ticks < self.config.election_timeout_ticks && peer.loss.is_none();
         if self.quorum_reached(next, true, is_alive) {
             return Ok(());
         }
@@ -184,7 +185,7 @@ impl Raft {
         let has_caught_up = |peer: &Progress| {
             let is_in_time = |round: &CatchUp| round.elapsed_ticks.max(peer.silent_ticks) < timeout;
             let round = peer.catching_up.filter(is_in_time);
-            round.is_some_and(|round| peer.matched >= round.goal && peer.matched > Index(0))
+            round.is_some_and(|round| peer.counted() >= round.goal && peer.counted() > Index(0))
         };
         let fits = |learner: &NodeId| self.check_alive(&membership.promoted(*learner)).is_ok();
         leader

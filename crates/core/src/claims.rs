@@ -25,7 +25,7 @@ impl Raft {
             {
                 None
             }
-            Message::PreVoteRequest { last } | Message::VoteRequest { last, .. } => {
+            Message::PreVoteRequest { last, .. } | Message::VoteRequest { last, .. } => {
                 (last.term > term).then_some("the last entry of a candidate is newer than its term")
             }
             Message::AppendRequest { prev, entries, .. } => self

@@ -212,9 +212,14 @@ impl Envelope {
             out.put_u64_le(number);
         }
         match &self.message {
-            Message::PreVoteRequest { last } | Message::SnapshotOffer { last } => put_id(out, *last),
-            Message::VoteRequest { last, ground } => {
+            Message::SnapshotOffer { last } => put_id(out, *last),
+            Message::PreVoteRequest { last, two_voters } => {
                 put_id(out, *last);
+                out.put_u8(u8::from(*two_voters));
+            }
+            Message::VoteRequest { last, ground, two_voters } => {
+                put_id(out, *last);
+                out.put_u8(u8::from(*two_voters));
                 let (forced, handed_over, round) = match ground {
                     Ground::Silence => (0, 0, 0),
                     Ground::Operator => (1, 0, 0),
@@ -450,17 +455,17 @@ impl Reader<'_> {
 
     fn message(&mut self, kind: u8) -> Result<Message, DecodeError> {
         Ok(match kind {
-            0 => Message::PreVoteRequest { last: self.id()? },
+            0 => Message::PreVoteRequest { last: self.id()?, two_voters: self.bool()? },
             1 => Message::PreVoteResponse { granted: self.bool()? },
             2 => {
-                let last = self.id()?;
+                let (last, two_voters) = (self.id()?, self.bool()?);
                 let ground = match (self.bool()?, self.bool()?, self.number("a round")?) {
                     (false, false, 0) => Ground::Silence,
                     (true, false, 0) => Ground::Operator,
                     (true, true, round) => Ground::Leader { round },
                     _ => return Err(DecodeError::Invalid("the reason for an election")),
                 };
-                Message::VoteRequest { last, ground }
+                Message::VoteRequest { last, ground, two_voters }
             }
             3 => Message::VoteResponse { granted: self.bool()?, wall_ms: self.u64()? },
             4 => {

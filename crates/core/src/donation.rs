@@ -11,13 +11,12 @@
 //! - The candidate truncates nothing. Replacing its entries would need a proof that no leader counts them towards a commit.
 //! - The candidate does not acknowledge the donated entries, so no leader counts these copies. A new leader still commits entries of older terms only
 //!   by committing an entry of its own term (thesis 3.6.2).
-//! - A donation only makes the candidate's log more up to date, by (term, index). So the log stays at least as up to date as the logs of the nodes
-//!   that have voted for the candidate.
+//! - The candidate discards the votes that it has collected, and stands again in a later term.
 //!
 //! None of these reasons depends on which nodes are voters, so they also hold in a joint membership.
 
 use crate::entry::Entry;
-use crate::message::{Ground, Message};
+use crate::message::Message;
 use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
@@ -73,19 +72,14 @@ impl Raft {
         self.ask_again();
     }
 
-    /// Requests votes again after donated entries have extended the log. As always, the vote requests wait until the log is durable.
+    /// Starts over with pre-votes after donated entries have extended the log. A candidate must not keep the votes that it has: a voter may have
+    /// lost its disk since, and `behind.rs` relies on such a vote being useless with a log that is newer than the one it was given for.
     fn ask_again(&mut self) {
-        let last = self.log.last;
         if matches!(self.role, RoleState::Follower(_)) {
             // This node lost the election before the donated entries arrived, so it requests no more votes.
         } else if !self.may_campaign() {
             // The new entries contain a membership in which this node is not a voter.
             self.become_follower(None, "it is no voter any more");
-        } else if let RoleState::Candidate(role) = &mut self.role {
-            role.votes.retain(|_, granted| *granted);
-            for voter in self.other_voters() {
-                self.promise(voter, Message::VoteRequest { last, ground: Ground::Silence });
-            }
         } else {
             self.pre_campaign();
         }

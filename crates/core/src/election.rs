@@ -139,9 +139,9 @@ impl Raft {
         assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not stand for election");
         let term = self.hard_state.term.next();
         self.out.facts.push(Fact::PreCampaign(term));
-        let last = self.log.last;
+        let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
         for voter in self.other_voters() {
-            self.send_in(term, voter, Message::PreVoteRequest { last });
+            self.send_in(term, voter, Message::PreVoteRequest { last, two_voters });
         }
         self.role = RoleState::PreCandidate(Candidate::default());
         self.on_vote(self.config.node, true);
@@ -157,9 +157,9 @@ impl Raft {
         self.restart_election_timer();
         self.role = RoleState::Candidate(Candidate::default());
         self.out.facts.push(Fact::Campaign(term));
-        let last = self.log.last;
+        let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
         for voter in self.other_voters() {
-            self.promise(voter, Message::VoteRequest { last, ground });
+            self.promise(voter, Message::VoteRequest { last, ground, two_voters });
         }
         if planted::is(Bug::OwnVoteCountedUnsynced) {
             self.on_vote(self.config.node, true);
@@ -187,21 +187,22 @@ impl Raft {
 
     /// Answers a pre-vote request without changing this node's term or vote. A refusal carries this node's term, so that a pre-candidate with a lower
     /// term can adopt it. Otherwise that pre-candidate would be refused for ever.
-    pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId) {
+    pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId, two_voters: bool) {
         let hears_leader = self.hears_leader() && !planted::is(Bug::PreVoteWhileLeaderLives);
         if hears_leader {
-            self.remember_early_request(from, term, Message::PreVoteRequest { last });
+            self.remember_early_request(from, term, Message::PreVoteRequest { last, two_voters });
         }
         if term == self.hard_state.term.next() && self.outranks(from, last) {
             // The rival may have refused this node's request before it suspected the leader too.
-            return self.send_in(term, from, Message::PreVoteRequest { last: self.log.last });
+            let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
+            return self.send_in(term, from, Message::PreVoteRequest { last, two_voters });
         }
         let would_hear = term > self.hard_state.term && !hears_leader;
         let lacks = would_hear && self.binding_last() > last;
         if lacks && self.donate(from, last) {
             return;
         }
-        let may_win = would_hear && !lacks && self.may_vote_for(from);
+        let may_win = would_hear && !lacks && self.may_vote(two_voters);
         let granted = may_win && !self.withholds_vote(term, Ground::Silence);
         if may_win && !granted {
             self.note_withheld(from);
@@ -243,13 +244,13 @@ impl Raft {
 
     /// A node votes once in a term, and only for a candidate whose log is at least as new as its own (thesis 3.6.1). Logs are compared by
     /// the term of the last entry first, then by its index.
-    pub(crate) fn on_vote_request(&mut self, from: NodeId, last: EntryId, ground: Ground) {
+    pub(crate) fn on_vote_request(&mut self, from: NodeId, last: EntryId, ground: Ground, two_voters: bool) {
         if self.withholds_vote(self.hard_state.term, ground) {
             self.note_withheld(from);
             return self.answer_vote(from, false);
         }
         let free = match self.hard_state.vote {
-            _ if !self.may_vote_for(from) => false,
+            _ if !self.may_vote(two_voters) => false,
             None => self.leader().is_none(),
             Some(voted_for) => voted_for == from,
         };

@@ -59,7 +59,7 @@ pub struct HardState {
     pub term: Term,
     /// The node that this node voted for in the current term.
     pub vote: Option<NodeId>,
-    /// This node holds less than it acknowledged, because its data folder is an older copy: it neither votes nor counts until it has
+    /// This node may have forgotten entries and votes, because its data folder was empty or is an older copy: it neither votes nor counts until it has
     /// caught up (`behind.rs`).
     pub behind: bool,
 }

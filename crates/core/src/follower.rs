@@ -41,6 +41,9 @@ impl Raft {
         commit: Index,
     ) {
         self.hear_leader(from);
+        if !self.may_acknowledge() {
+            return;
+        }
         if prev.index >= self.log.base.index && self.log.term_at(prev.index) != Some(prev.term) {
             if prev.index > self.log.last.index && self.takes_nothing() {
                 return;

@@ -16,6 +16,9 @@ impl Raft {
     /// is too old to replace it.
     pub(crate) fn on_snapshot_offer(&mut self, from: NodeId, last: EntryId) {
         self.hear_leader(from);
+        if !self.may_acknowledge() {
+            return;
+        }
         let here = self.log.term_at(last.index);
         if here == Some(last.term) || here.is_some() && planted::is(Bug::OfferJudgedByIndex) {
             // This node's log matches the leader's log up to `last`. These entries are committed, because the leader's snapshot covers them.

@@ -162,6 +162,7 @@ impl Raft {
                 leader.clocks.asked = (leader.round + 1, self.wall_ms);
                 self.broadcast_heartbeat();
             }
+            self.append_for_rejoin();
             self.on_changes_tick(elapsed);
             self.on_transfer_tick(elapsed);
         }

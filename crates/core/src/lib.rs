@@ -59,8 +59,9 @@
 //! that id to compare logs when it votes. Until a peer has sent the content again, the node does not stand for election, and neither acknowledges nor
 //! applies any later entry.
 //!
-//! *Old copies.* If a node starts from an older copy of its data folder, it may lack entries that it has acknowledged. The node learns this from the
-//! leader's heartbeats or from its peers. It then neither votes nor counts in quorums until it has caught up.
+//! *Lost data.* A node that starts from an empty data folder or an older copy may have forgotten entries and votes. It neither votes nor counts in
+//! quorums until the other voters have committed a new entry without it, and it holds that entry. A new cluster forms only if all initial members
+//! confirm that they are empty ([`bootstrap`]).
 //!
 //! *Memory.* The core keeps the newest entries in memory, up to a limit in bytes. For older entries it keeps only the terms. If a follower needs
 //! older entries, they are read from the log on disk ([`ready::Fetch`]).
@@ -140,6 +141,9 @@ mod pause;
 mod repair;
 
 mod behind;
+
+// What a node with an empty data folder does before it runs Raft.
+pub mod bootstrap;
 
 pub mod invariants;
 

@@ -82,8 +82,8 @@ impl Raft {
             loss: self.loss,
             seal: self.seal(self.hard_state.term),
         };
-        if self.is_behind() {
-            // This response reports a data loss to the leader. Persist the `behind` flag first, or this node could forget the loss in a crash.
+        if self.is_behind() || self.behind_on_disk {
+            // This response tells the leader whether to count this node, so it must remain true after a crash.
             self.promise(to, answer);
         } else {
             self.send(to, answer);

@@ -58,7 +58,7 @@ pub enum ClusterRefusal {
         /// The lowest node id that a new node can get.
         next: NodeId,
     },
-    /// The node is already a voter, or it is a learner with another address.
+    /// The node is already a member, with another address.
     AlreadyMember(NodeId),
     /// Another member has this address.
     AddressUsed {
@@ -126,8 +126,7 @@ impl std::fmt::Display for ClusterRefusal {
                 next.get()
             ),
             ClusterRefusal::AlreadyMember(node) => {
-                let advice = "a new node needs a new id, also if it replaces a node that has lost its disk";
-                write!(f, "node {} is a member already: {advice}", node.get())
+                write!(f, "node {} is a member already, with another address", node.get())
             }
             ClusterRefusal::AddressUsed { by } => {
                 write!(f, "node {} has this address: use another address", by.get())
@@ -223,9 +222,8 @@ impl Membership {
             return Err(ClusterRefusal::AddressInvalid);
         }
         if self.members().contains(&node) {
-            // A repeated request succeeds only for a learner. A voter has run before, so a node that joins under its id has lost its votes and entries.
-            let same = self.addresses.get(&node).is_some_and(|known| known == address);
-            let is_repeated = same && self.learners.contains(&node);
+            // A node that joins with an empty folder assumes that it has lost data, so even a voter may repeat its request.
+            let is_repeated = self.addresses.get(&node).is_some_and(|known| known == address);
             return if is_repeated { Ok(None) } else { Err(ClusterRefusal::AlreadyMember(node)) };
         }
         if node < lowest {

@@ -67,7 +67,7 @@ pub struct Loss {
     /// A random number, never 0, that the peer chose when it reported its lost entries. The leader repeats the number in its answers, so the peer can
     /// ignore answers to earlier reports.
     pub number: u64,
-    /// The last entry of the leader's log when the leader learned that the peer had lost data. The peer counts in quorums again once it holds this entry.
+    /// The first entry that the leader appends after the report. The peer counts in quorums again once it holds this entry and knows that it is committed.
     pub through: EntryId,
 }
 
@@ -78,6 +78,8 @@ pub enum Message {
     PreVoteRequest {
         /// The last entry of the candidate's log.
         last: EntryId,
+        /// Whether sender and receiver are the only two voters. Then the receiver may vote even if it has lost data (`behind.rs`).
+        two_voters: bool,
     },
     /// Voter to pre-candidate: the answer to a `PreVoteRequest`.
     PreVoteResponse {
@@ -90,6 +92,8 @@ pub enum Message {
         last: EntryId,
         /// Why the candidate started the election. This decides whether voters that hear a leader consider the request.
         ground: Ground,
+        /// Whether sender and receiver are the only two voters. Then the receiver may vote even if it has lost data (`behind.rs`).
+        two_voters: bool,
     },
     /// Voter to candidate: the answer to a `VoteRequest`. A granted vote is sent only after it is durable.
     VoteResponse {

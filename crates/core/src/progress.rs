@@ -37,6 +37,8 @@ pub(crate) struct Progress {
     pub(crate) fetching: Option<Index>,
     /// `Some` if the peer has reported that it lost data. Such a peer does not count toward the quorum for commits.
     pub(crate) loss: Option<Loss>,
+    /// The leader's heartbeat round when the peer reported `loss`. Responses up to this round may come from the peer's previous incarnation.
+    pub(crate) loss_round: u64,
     /// A keyed hash of the term, computed by the peer. The leader sends it back in heartbeats, as proof that the peer has answered in this term. 0
     /// before the peer's first heartbeat response.
     pub(crate) seal: u64,
@@ -116,12 +118,16 @@ impl Progress {
     ///
     /// - `round`: the heartbeat round that the peer answered. A report from an old round is ignored.
     /// - `number`: the peer gives each loss a new number. 0 means that the peer lacks nothing.
-    /// - `last`: the last entry of the leader's log.
-    pub(crate) fn on_loss_told(&mut self, round: u64, number: u64, last: EntryId) -> bool {
-        if round < self.confirmed_round || number == self.loss.map_or(0, |loss| loss.number) {
+    /// - `leader_round`: the leader's newest round.
+    /// - `last`: the last entry of the leader's log, which is of its own term.
+    pub(crate) fn on_loss_told(&mut self, round: u64, number: u64, leader_round: u64, last: EntryId) -> bool {
+        let is_stale = round < self.confirmed_round || number == 0 && round <= self.loss_round;
+        if is_stale || number == self.loss.map_or(0, |loss| loss.number) {
             return false;
         }
-        self.loss = (number > 0).then_some(Loss { number, through: last });
+        let through = EntryId { index: last.index.next(), ..last };
+        self.loss = (number > 0).then_some(Loss { number, through });
+        self.loss_round = if number > 0 { leader_round } else { 0 };
         if number > 0 {
             // A delayed acknowledgement may raise `matched` again by mistake. Then the peer notices this in the next heartbeat, and reports a new loss.
             self.matched = Index(0);

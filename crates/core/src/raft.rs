@@ -75,10 +75,12 @@ pub struct Raft {
     /// The index of the last membership reported as `Fact::Members`. Between turns it is the index of the newest membership.
     pub(crate) members_told: Index,
     pub(crate) repair: Repair,
-    /// Set while this node must wait before it votes: after a start, or after it has noticed a data loss.
+    /// Set while this node must wait before it votes after a start.
     pub(crate) greeting: Option<Greeting>,
     /// The random number that identifies this node's data loss while the node is behind, else 0.
     pub(crate) loss: u64,
+    /// The term whose leader has repeated `loss` in a heartbeat, and so does not count this node.
+    pub(crate) loss_known_in: Option<Term>,
     /// Outgoing messages, such as votes and acknowledgements, that must wait until this node's state is durable. All are of the current
     /// term: they are dropped when the term changes.
     pub(crate) promises: Vec<Envelope>,
@@ -141,6 +143,7 @@ impl Raft {
             repair: Repair::default(),
             greeting: None,
             loss: 0,
+            loss_known_in: None,
             promises: Vec::new(),
             out: Ready::default(),
             config,
@@ -182,7 +185,6 @@ impl Raft {
             }
             Input::ConnectionRefused { peer } => self.on_connection_refused(peer),
             Input::OlderCopy => self.on_older_copy(),
-            Input::Disowned => self.on_disowned(),
             Input::Campaign => self.on_campaign(Ground::Operator),
             Input::Transfer { ticket, to } => self.on_transfer(ticket, to),
             Input::Change { ticket, change } => self.on_change(ticket, &change),
@@ -329,14 +331,18 @@ impl Raft {
                 | Message::RepairResponse { .. }
         );
         if !is_of_any_term && term > self.hard_state.term {
-            if let Message::VoteRequest { last, ground } = message {
+            if let Message::VoteRequest { last, ground, two_voters } = message {
                 let hears_leader = ground == Ground::Silence && self.hears_leader();
                 let withheld = !hears_leader && self.withholds_vote(term, ground);
                 if withheld {
                     self.note_withheld(from);
                 }
                 if hears_leader {
-                    self.remember_early_request(from, term, Message::VoteRequest { last, ground });
+                    self.remember_early_request(
+                        from,
+                        term,
+                        Message::VoteRequest { last, ground, two_voters },
+                    );
                 }
                 if hears_leader || withheld {
                     return self.answer_vote(from, false);
@@ -356,7 +362,9 @@ impl Raft {
     /// Dispatches a message that is of the current term or does not depend on the term.
     fn on_message(&mut self, from: NodeId, term: Term, message: Message) {
         match message {
-            Message::PreVoteRequest { last } => self.on_pre_vote_request(from, term, last),
+            Message::PreVoteRequest { last, two_voters } => {
+                self.on_pre_vote_request(from, term, last, two_voters);
+            }
             Message::PreVoteResponse { granted } => {
                 // A granted pre-vote counts only if it is for this node's next term. Otherwise it answers an earlier campaign.
                 let is_valid = !granted || term == self.hard_state.term.next();
@@ -364,7 +372,9 @@ impl Raft {
                     self.on_vote(from, granted);
                 }
             }
-            Message::VoteRequest { last, ground } => self.on_vote_request(from, last, ground),
+            Message::VoteRequest { last, ground, two_voters } => {
+                self.on_vote_request(from, last, ground, two_voters);
+            }
             Message::VoteResponse { granted, wall_ms } => self.on_vote_response(from, granted, wall_ms),
             Message::AppendRequest { prev, entries, commit } => {
                 self.on_append_request(from, prev, entries, commit)
@@ -462,6 +472,9 @@ impl Raft {
 
     /// Sends a message once everything that this node holds now is durable.
     pub(crate) fn promise(&mut self, to: NodeId, message: Message) {
+        if matches!(message, Message::AppendResponse { .. }) && !self.may_acknowledge() {
+            return;
+        }
         let envelope = Envelope { from: self.config.node, to, term: self.hard_state.term, message };
         let is_merged = self.promises.last_mut().is_some_and(|last| last.merge(&envelope));
         if !is_merged && !self.promises.contains(&envelope) {

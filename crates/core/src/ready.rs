@@ -103,8 +103,6 @@ pub enum Input {
     /// A peer has refused this node's connection, because this node's data folder is an older copy: the peer remembers a later start of this node
     /// than the folder records.
     OlderCopy,
-    /// A peer has refused this node's connection, because the peer remembers a different data folder for this node id, or does not know the id.
-    Disowned,
     /// Campaign at once, without regard to the timers (tests and operators).
     Campaign,
     /// Hand the leadership over, if this node leads (thesis 3.10).
@@ -411,7 +409,7 @@ pub enum Fact {
     },
     /// This node was behind, and now holds again all entries that it may have acknowledged.
     CaughtUp {
-        /// The entry up to which this node had to catch up: the leader's last entry when the leader learned of this node's data loss.
+        /// The entry up to which this node had to catch up: the first entry that the leader appended after it learned of the loss.
         through: EntryId,
     },
     /// A member's wall clock now differs from the quorum's time by more than the allowed skew, or has become correct again.

@@ -207,6 +207,22 @@ impl fmt::Debug for EntryId {
 }
 
 impl ClusterId {
+    /// Stands for "no cluster yet" in files and handshakes.
+    pub const NIL: ClusterId = ClusterId([0; 16]);
+
+    /// Creates the id of a new cluster: 96 bits of `random`, and 32 bits that tie the id to `token`, a hash of the cluster token.
+    pub fn new(token: u128, random: u128) -> ClusterId {
+        let random = random >> 32;
+        let words = [random >> 64, random & u128::from(u64::MAX)];
+        let tag = crate::seal::seal(token, words.map(|word| u64::try_from(word).expect("64 bits fit")));
+        ClusterId((random << 32 | u128::from(tag >> 32)).to_be_bytes())
+    }
+
+    /// Whether this id was created with `token`, a hash of the cluster token.
+    pub fn has_token(self, token: u128) -> bool {
+        self == ClusterId::new(token, u128::from_be_bytes(self.0))
+    }
+
     /// Parses a cluster id of 32 hex digits.
     pub fn parse(text: &str) -> Option<ClusterId> {
         let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32)?;

@@ -93,9 +93,7 @@ pub enum LogError {
         source: io::Error,
     },
     /// The folder or a file in it belongs to another cluster.
-    #[error(
-        "{file} belongs to cluster {found}, not to {wanted}: wrong data folder, or the cluster token or the initial members differ"
-    )]
+    #[error("{file} belongs to cluster {found}, not to {wanted}: use the data folder of this cluster")]
     OtherCluster {
         /// The file's name within the data folder.
         file: String,
@@ -113,6 +111,26 @@ pub enum LogError {
         /// The new cluster that has replaced the cluster of this data folder.
         by: ClusterId,
     },
+    /// The folder belongs to a cluster that was created with another token.
+    #[error(
+        "the data folder belongs to cluster {found}, which has another cluster token: correct the token, or use another data folder"
+    )]
+    OtherToken {
+        /// The cluster that the folder belongs to.
+        found: ClusterId,
+    },
+    /// The state in this folder was found to differ from the state of a quorum.
+    #[error(
+        "the state in this data folder has diverged from that of the other nodes. Remove the cause, then start the node with an empty data \
+             folder: it gets its data from the others"
+    )]
+    Diverged,
+    /// A peer runs on a data folder that a later incarnation has replaced.
+    #[error("node {node} runs on a data folder that was replaced")]
+    RetiredIncarnation {
+        /// The peer.
+        node: NodeId,
+    },
     /// The folder belongs to another node of the cluster.
     #[error(
         "the data folder belongs to node {found}, not to {wanted}: correct the node id, or use the data folder of this node"
@@ -124,10 +142,7 @@ pub enum LogError {
         wanted: NodeId,
     },
     /// The incarnation of a peer differs from the recorded one: the peer runs on a different data folder.
-    #[error(
-        "node {node} has a different data folder (incarnation {shown:032x}) than before ({known:032x}): \
-             a node whose disk is gone must not vote under its old id: add it under a new one"
-    )]
+    #[error("node {node} has a different data folder (incarnation {shown:032x}) than before ({known:032x})")]
     OtherIncarnation {
         /// The peer whose incarnation has changed.
         node: NodeId,

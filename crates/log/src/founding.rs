@@ -11,6 +11,7 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_core::bootstrap::{self, ClusterRecord};
 use quorate_core::entry::{Entry, HardState, Membership, Payload};
 use quorate_core::level::Level;
 use quorate_core::snapshot::SnapshotMeta;
@@ -182,7 +183,9 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         let entries = std::slice::from_ref(entry);
         self.write(Content { hard_state: Some(*hard_state), entries, ..EMPTY })?;
         self.log.sync()?;
-        identity::name_store(self.target, *owner, *incarnation)
+        let founders = [(owner.node, bootstrap::fingerprint(*incarnation))].into();
+        let record = ClusterRecord { id: owner.cluster, founders };
+        identity::name_store(self.target, owner.node, &record, *incarnation)
     }
 }
 

@@ -72,7 +72,7 @@ pub use data_dir::DataDir;
 pub use error::LogError;
 pub use founding::{Founding, found, found_from_backup};
 pub use given_up::GivenUp;
-pub use identity::{Identity, Wanted, owner_of};
+pub use identity::{Identity, NodeRecord, PeerClaim, Wanted, owner_of};
 pub use incoming::Incoming;
 pub use log::{Content, Log};
 pub use open::LogOptions;

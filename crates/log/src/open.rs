@@ -46,6 +46,8 @@ pub struct LogOptions {
     /// The members of a new cluster, written as the first entry of a new log. `None` for a node that joins an
     /// existing cluster. Ignored if the log exists.
     pub bootstrap: Option<Membership>,
+    /// Whether a new log starts with [`HardState::behind`] set, because the node may have had another log before. Ignored if the log exists.
+    pub behind: bool,
     /// Whether to open a log that has lost the bytes of some entries ([`Stored::damaged`]) or its snapshot
     /// ([`Stored::snapshot_lost`]). If not, any damage is an error.
     pub opens_damaged: bool,
@@ -63,6 +65,7 @@ impl LogOptions {
             segment_bytes: 16 << 20,
             window_bytes_max: 64 << 20,
             bootstrap,
+            behind: false,
             opens_damaged: false,
             level_max: Level::MAX,
         }
@@ -303,7 +306,7 @@ fn first_header(options: &LogOptions) -> SegmentHeader {
         previous_end: 0,
         previous: EntryId::ZERO,
         batch: 1,
-        hard_state: HardState::default(),
+        hard_state: HardState { behind: options.behind, ..HardState::default() },
     }
 }
 

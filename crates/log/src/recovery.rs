@@ -235,6 +235,10 @@ impl Replay {
                 return Ok(());
             }
         }
+        if before.is_none() && header.segment == FIRST_SEGMENT {
+            // A new log may begin with the flag `behind` set.
+            self.hard_state.behind = header.hard_state.behind;
+        }
         let follows = header.previous_end == before.map_or(0, |before| before.offset)
             && header.previous == self.index.last()
             && header.batch == self.next_batch

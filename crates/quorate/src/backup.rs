@@ -51,6 +51,7 @@ pub enum BackupError {
 /// The snapshots of a node, as a source of backups.
 pub(crate) struct BackupSource {
     disk: RealDisk,
+    /// The cluster in these options is not known yet when the node starts.
     options: SnapshotOptions,
     /// Allows one backup at a time: an open backup keeps its snapshot file on disk even after the node has replaced the snapshot.
     permits: Arc<Semaphore>,
@@ -101,7 +102,9 @@ impl<S: StateMachine> Node<S> {
             return Err(BackupError::NotWritten);
         }
 
-        let (disk, options, inbox) = (source.disk.clone(), source.options, self.inner.inbox.clone());
+        let cluster = self.cluster_id().expect("a node that has served a read belongs to a cluster");
+        let options = SnapshotOptions { cluster, ..source.options };
+        let (disk, inbox) = (source.disk.clone(), self.inner.inbox.clone());
         let opened = tokio::task::spawn_blocking(move || newest(&disk, &options)).await;
         match opened.unwrap_or_else(|panic| Err(panic.to_string())) {
             Ok(file) => Ok(Backup { file, next: 0, inbox, _permit: permit }),

@@ -27,7 +27,14 @@ impl Directory {
     /// Returns the nodes to connect to, with their addresses: the other members, and new members that this node knows only from its peers.
     pub(crate) fn others(&self, membership: &Membership) -> BTreeMap<NodeId, String> {
         let newer = self.introduced.keys().copied().filter(|node| node.get() > membership.id_last());
-        let all = membership.members().into_iter().chain(newer).filter(|node| Some(*node) != self.node);
+        // A node with an empty log knows members only from its settings.
+        let configured = self.settings.keys().copied().filter(|_| membership.voters.is_empty());
+        let all = membership
+            .members()
+            .into_iter()
+            .chain(configured)
+            .chain(newer)
+            .filter(|node| Some(*node) != self.node);
         all.filter_map(|node| Some((node, self.address(membership, node)?.to_owned()))).collect()
     }
 

@@ -74,16 +74,15 @@ pub enum NodeError {
     /// `StateMachine::restore` returned an error for an intact snapshot from a peer. Start the binary that wrote the snapshot, or correct `restore`.
     #[error("the state machine refused a snapshot, so the node stopped: {0}")]
     Restore(String),
-    /// The state of this node differs from that of a quorum after the same entries, and must not be used. Start the
-    /// node again: it applies its log again. If the states differ again, `apply` depends on something that is not
-    /// replicated (a clock, random numbers, the order of a hash map, a file), or the binaries differ. If a snapshot holds the wrong state,
-    /// replace the node.
+    /// The state of this node differs from that of a quorum after the same entries, and must not be used. The data directory is marked,
+    /// so that the node does not start on it again. Either `apply` depends on something that is not replicated (a clock, random numbers, the order
+    /// of a hash map, a file), the binaries differ, or the hardware is faulty. Remove the cause, and start the node with an empty directory.
     ///
     /// The nodes compare a hash of all replies after every 64 entries. A difference that no reply shows is not found.
     #[error(
-        "the state of this node differs from that of nodes {peers:?}, a quorum, after entry {index}, so the node stopped. Start it again: \
-         it applies its log again. If it stops again, `apply` depends on something other than the log, or the nodes run different binaries. \
-         Correct that. A snapshot may keep the wrong state: then remove this node and add a new one with an empty directory"
+        "the state of this node differs from that of nodes {peers:?}, a quorum, after entry {index}, so the node stopped. Either `apply` \
+         depends on something other than the log, the nodes run different binaries, or the hardware is faulty. Remove the cause, then start the \
+         node with an empty data directory: it gets its data from the others"
     )]
     Diverged {
         /// The log index at which the states were found to differ. They may have diverged at an earlier entry.
@@ -100,6 +99,9 @@ pub enum NodeError {
         /// The node that refused this process.
         by: u64,
     },
+    /// The node found its cluster after [`NodeBuilder::start`](crate::NodeBuilder::start) had returned, and then could not complete its start.
+    #[error("the node could not complete its start: {0}")]
+    Bootstrap(String),
     /// A part of the node ended without a reason. Reported only if no other cause is known.
     #[error("the {part} of the node ended")]
     Ended {
@@ -150,8 +152,7 @@ pub enum StatusError {
 fn advice(source: &LogError) -> &'static str {
     if matches!(source, LogError::Corrupt { .. }) {
         ". The extent of the loss is unknown, so the node does not start, and nothing was changed. Run `quorate log inspect`, \
-         check the disk, then replace this node: `quorate cluster remove ID` at another member, and `quorate server --join ADDRESS` \
-         with an empty directory and a new id"
+         check the disk, then start this node with an empty data directory: it gets its data from the other members"
     } else {
         ""
     }

@@ -36,6 +36,7 @@
 //! Reading order of the source: [`Node`] (`node.rs`), `mail.rs`, `runtime.rs`, `workers.rs`, `start.rs`.
 
 mod backup;
+mod bootstrap;
 mod clock;
 mod config;
 mod directory;
@@ -79,6 +80,6 @@ pub use quorate_replica::explain::{Step, StepKind};
 pub use quorate_replica::request::RequestId;
 pub use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 pub use quorate_replica::status::Histogram;
-pub use start::{cluster_of_one, identity_in};
+pub use start::{founded_alone, identity_in};
 pub use status::{MemberStatus, NodeStatus, PeerStatus};
 pub use traces::ProposalTrace;

@@ -332,7 +332,7 @@ mod export {
             ),
             (
                 "quorate_behind",
-                "1 while the data directory is an older copy and this node does not vote",
+                "1 while this node is new or has lost data, and does not vote yet",
                 status.behind.into(),
             ),
             ("quorate_lease_ms", "remaining time of the lease; 0: no lease", status.lease_ms),

@@ -15,6 +15,7 @@ use quorate_replica::explain::Step;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::state_machine::{Codec, StateMachine};
 use quorate_tls::Tls;
+use quorate_transport::SharedBootstrap;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
 
@@ -68,8 +69,7 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// A token that all members of the cluster share. The id of the cluster is computed from the token and the ids of
-    /// the members, so that nodes of different clusters refuse each other.
+    /// A token that all initial members share. A node with an empty data directory only forms or adopts a cluster with this token.
     #[must_use]
     pub fn cluster(mut self, token: impl Into<String>) -> Self {
         self.cluster = token.into();
@@ -93,6 +93,9 @@ impl<S: StateMachine> NodeBuilder<S> {
 
     /// All initial members with the addresses at which peers reach them (`host:port`; names are resolved at each
     /// connect). The list is the same on every node. Without it the node is a cluster of one.
+    ///
+    /// A new cluster forms once *all* of these nodes run. Afterwards a majority is enough, and a node that has lost its data directory rejoins
+    /// by itself.
     #[must_use]
     pub fn peers<A: Into<String>>(mut self, members: impl IntoIterator<Item = (u64, A)>) -> Self {
         self.members = members.into_iter().map(|(id, address)| (id, address.into())).collect();
@@ -104,7 +107,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// The node must already have been added with [`Node::add_member`]. The other members connect to the address that was passed to `add_member`. The
     /// node needs no list of members, because the first member that connects sends all addresses.
     ///
-    /// Never start a node with an empty folder under an id that has run before. Remove that member, and add the node under a new id.
+    /// A node that starts with an empty folder votes only after it has caught up, so it may use the id of a member that has lost its disk.
     #[must_use]
     pub fn joins(mut self, cluster: ClusterId) -> Self {
         self.joins = Some(cluster);
@@ -177,7 +180,7 @@ pub(crate) struct Inner {
     pub(crate) ended: watch::Receiver<Option<NodeError>>,
     pub(crate) stop: tokio_util::sync::CancellationToken,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) cluster: ClusterId,
+    pub(crate) bootstrap: Arc<SharedBootstrap>,
     pub(crate) backups: BackupSource,
     pub(crate) traces: broadcast::Sender<ProposalTrace>,
 }
@@ -528,9 +531,10 @@ impl<S> Node<S> {
         statuses
     }
 
-    /// The id of the cluster. A node that joins needs it.
-    pub fn cluster_id(&self) -> ClusterId {
-        self.inner.cluster
+    /// The random id of the cluster, which a node that joins needs. `None` until the cluster is bootstrapped; it is known once [`Node::ready`]
+    /// has returned.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.inner.bootstrap.cluster()
     }
 
     /// Registers the metrics of the node. Their names start with `quorate_`.

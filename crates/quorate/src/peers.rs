@@ -115,6 +115,15 @@ impl Peers {
         Linked { messages, bulk, address: address.to_owned(), is_member, stop, unwanted_since: None }
     }
 
+    /// Repeats the handshake with all peers, without disturbing the connections for messages.
+    pub(crate) fn reconnect_bulk(&self) {
+        let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+        for (node, linked) in links.iter_mut() {
+            // Dropping the old link ends its task.
+            linked.bulk = (self.connect)(*node, Lane::Bulk, linked.address.clone(), linked.stop.clone());
+        }
+    }
+
     /// Closes the links that have not been needed for longer than `FAREWELL`, and returns the ids of their peers.
     pub(crate) fn sweep(&self) -> Vec<NodeId> {
         let is_over = |linked: &Linked| linked.unwanted_since.is_some_and(|since| since.elapsed() > FAREWELL);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate_core::entry::Membership;
 use quorate_core::quorum;
 use quorate_core::ready::Fact;
-use quorate_core::types::{Index, NodeId};
+use quorate_core::types::NodeId;
 use quorate_replica::cluster::ClusterOutcome;
 use quorate_replica::divergence::Difference;
 use quorate_replica::effect::{Answered, Effect};
@@ -20,7 +20,7 @@ use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::peer_message::PeerMessage;
 use quorate_replica::replica::Replica;
-use quorate_transport::ListenerHandle;
+use quorate_transport::{ListenerHandle, SharedBootstrap};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +57,7 @@ pub(crate) struct Loop {
     /// The connections that peers have opened.
     pub(crate) inbound: ListenerHandle,
     pub(crate) known_peers: Arc<KnownPeers>,
+    pub(crate) bootstrap: Arc<SharedBootstrap>,
     pub(crate) jobs: Jobs,
     pub(crate) directory: Directory,
     pub(crate) published: watch::Sender<Arc<Published>>,
@@ -86,8 +87,8 @@ const PUBLISH_EVERY: Duration = Duration::from_millis(20);
 const QUESTIONS_LEN_MAX: usize = 64;
 
 impl Loop {
-    /// Runs until the node is stopped or one of its parts has ended.
-    pub(crate) async fn run(mut self) -> Result<(), NodeError> {
+    /// Runs until the node is stopped or one of its parts has ended. Cancel safe: a turn has no await point.
+    pub(crate) async fn run(&mut self) -> Result<(), NodeError> {
         let mut mails = Vec::with_capacity(self.config.turn_len_max);
         let mut stopped = pin!(self.stop.clone().cancelled_owned());
         let mut timer = pin!(tokio::time::sleep_until(self.next_deadline().into()));
@@ -280,6 +281,10 @@ impl Loop {
                 let peers: Vec<u64> = from.into_iter().map(NodeId::get).collect();
                 Metrics::add(&self.metrics.divergences, 1);
                 if outvoted {
+                    // Without the mark, a supervisor would restart the node, and it would serve the wrong state again.
+                    if let Err(error) = self.known_peers.mark_diverged() {
+                        tracing::error!(%error, "cannot mark the data directory as diverged: do not start this node on it again");
+                    }
                     return Err(NodeError::Diverged { index, peers });
                 }
                 let node = self.replica.raft().node().get();
@@ -414,19 +419,13 @@ impl Loop {
             Fact::Truncated { from } => {
                 tracing::warn!(node, term, from = from.0, "replaced entries by those of the leader");
             }
-            Fact::Behind { last } if last.index <= Index(1) => {
-                let what = "another member knows this node with other data, or has removed it: the data directory was deleted or replaced. \
-                            The node neither votes nor leads. Bring the old data directory back, or remove the node from the cluster and \
-                            let the machine join under a new id";
-                tracing::error!(node, term, "{what}");
-            }
             Fact::Behind { last } => {
                 let what = "this node lacks data that it has acknowledged: its data directory is an older copy. It neither votes nor counts \
-                            until it has caught up with a leader";
+                            until the other voters have committed a new entry without it";
                 tracing::error!(node, term, last = %last, "{what}");
             }
             Fact::CaughtUp { through } => {
-                tracing::warn!(node, term, through = %through, "caught up after the restore of an older copy: votes again");
+                tracing::info!(node, term, through = %through, "caught up: this node counts as a member");
             }
             Fact::Damaged { .. }
             | Fact::StateLost { .. }
@@ -453,6 +452,11 @@ impl Loop {
             self.fsyncs.mark(now, || self.metrics.fsync.read());
             self.commits.mark(now, || self.replica.status().metrics.commit_latency_us);
             self.notice_refusals();
+            let behind = self.replica.raft().is_behind();
+            if self.known_peers.set_behind(behind) && !behind {
+                // Peers retire this node's previous incarnation only when a handshake says that the new one has caught up.
+                self.peers.reconnect_bulk();
+            }
             if !self.left && self.replica.raft().was_removed() {
                 self.left = true;
                 let node = self.replica.raft().node().get();
@@ -505,6 +509,7 @@ impl Loop {
             voters: members.voters.len() as u64,
             divergences: self.metrics.divergences.load(Ordering::Relaxed),
             removed: self.replica.is_removed(),
+            bootstrapping: self.bootstrap.cluster().is_none(),
             ..fixed.now(&replica, &self.fsyncs.recent(&self.metrics.fsync.read()), peers)
         }
     }

@@ -2,19 +2,20 @@
 //! which runs and stops them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_core::bootstrap::{Bootstrap, BootstrapConfig};
 use quorate_core::config::Config as RaftConfig;
-use quorate_core::entry::Membership;
+use quorate_core::entry::HardState;
 use quorate_core::level::Level;
 use quorate_core::raft::Raft;
 use quorate_core::snapshot::SnapshotName;
 use quorate_core::stored::Stored;
 use quorate_core::types::{ClusterId, GroupId, NODE_ID_MAX, NodeId};
 use quorate_log::{
-    DataDir, Identity, Log, LogError, LogOptions, RealDisk, SnapshotFile, SnapshotOptions, Wanted,
+    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, RealDisk, SnapshotFile, SnapshotOptions, Wanted,
 };
 use quorate_replica::applier::Applier;
 use quorate_replica::command_codec::ENVELOPE_BYTES_MAX;
@@ -25,7 +26,9 @@ use quorate_replica::replica::Replica;
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::status::Histogram;
-use quorate_transport::{Endpoint, Inbound, Lane, Link, LinkEvent, Listener, Opener, Shown, TransportConfig};
+use quorate_transport::{
+    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, Opener, SharedBootstrap, Shown, TransportConfig,
+};
 use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -33,10 +36,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backup::BackupSource;
+use crate::bootstrap::find_cluster;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::directory::Directory;
-use crate::error::{StartError, not_restored};
+use crate::error::{NodeError, StartError, not_restored};
 use crate::inbox_budget::InboxBudget;
 use crate::known_peers::{KnownPeers, random_u128};
 use crate::mail::Mail;
@@ -44,29 +48,44 @@ use crate::metrics::{Metrics, Recent};
 use crate::node::{Inner, Listen, Node, NodeBuilder};
 use crate::peers::{Connect, KnownMembers, Peers};
 use crate::runtime::{Jobs, Loop};
-use crate::snapshot_workers::{PIECE_QUEUE_LEN_MAX, PieceWorker, SnapshotWorker, WRITE_QUEUE_LEN_MAX};
+use crate::snapshot_workers::{
+    PIECE_QUEUE_LEN_MAX, PieceJob, PieceWorker, SnapshotWorker, WRITE_QUEUE_LEN_MAX,
+};
 use crate::status::{NodeStatus, Published};
 use crate::tickets::Tickets;
 use crate::traces::TRACES_LEN_MAX;
-use crate::watch::{NodeParts, Watched, Workers};
+use crate::watch::{NodeParts, Shutdown, Watched, Workers};
 use crate::workers::{
-    APPLIER_QUEUE_LEN_MAX, ApplierWorker, LOG_QUEUE_LEN_MAX, LogWorker, READER_QUEUE_LEN_MAX, ReaderWorker,
-    SpareWorker,
+    APPLIER_QUEUE_LEN_MAX, ApplierJob, ApplierWorker, LOG_QUEUE_LEN_MAX, LogJob, LogWorker,
+    READER_QUEUE_LEN_MAX, ReaderWorker, SpareWorker,
 };
 
-/// The opened data directory.
-struct OpenedFolder {
-    disk: RealDisk,
-    log: Log<RealDisk>,
-    stored: Stored,
-    identity: Identity<RealDisk>,
-    incarnation: u128,
+/// The locked data directory.
+enum Folder {
+    /// The node belongs to no cluster yet, so it has no log.
+    Empty(DataDir<RealDisk>, NodeRecord),
+    Open(Box<Log<RealDisk>>),
+}
+
+/// A node whose connections and main loop exist, and whose worker threads are not started yet.
+struct Wired<S: StateMachine> {
+    plan: Plan,
+    main_loop: Loop,
+    folder: Folder,
+    applier: Applier<S>,
+    shared: SharedParts,
+    raft: RaftConfig,
+    shutdown: Shutdown,
 }
 
 /// The node's id and cluster settings, after they have passed validation.
 struct Plan {
     node: NodeId,
-    cluster: ClusterId,
+    directory: PathBuf,
+    /// The hash of the cluster token.
+    token: u128,
+    /// The cluster that the node joins, if it is no initial member.
+    joins: Option<ClusterId>,
     /// The addresses of the members in the settings; empty for a node that joins.
     members: Vec<(u64, String)>,
     /// The initial voters; empty for a node that joins.
@@ -74,6 +93,10 @@ struct Plan {
 }
 
 impl Plan {
+    fn data_error(&self, source: LogError) -> StartError {
+        StartError::Data { directory: self.directory.clone(), source }
+    }
+
     /// The default address to listen on.
     fn own_address(&self) -> String {
         let own = self.members.iter().find(|(id, _)| *id == self.node.get());
@@ -91,7 +114,7 @@ impl Plan {
 
 impl<S: StateMachine> NodeBuilder<S> {
     /// Starts the node: opens or creates its log, listens for peers, and takes part in the cluster. Returns as soon
-    /// as the node runs. [`Node::ready`] waits until a leader is elected.
+    /// as the node runs. [`Node::ready`] waits until a leader is elected, which for a new cluster takes all initial members.
     ///
     /// # Errors
     /// If the settings contradict each other, if the address or the data directory cannot be used, or if the log is
@@ -116,13 +139,23 @@ impl<S: StateMachine> NodeBuilder<S> {
         let body = move || {
             let handle = links.handle().clone();
             runtime.block_on(async move {
-                let wired = wire(self, plan, machine, &handle).await;
-                match wired.and_then(|(parts, inner)| Ok((Watched::start(parts)?, Node::new(inner)))) {
-                    Ok((watched, node)) => {
-                        // If the caller has stopped waiting, the node is dropped here and stops.
-                        drop(sender.send(Ok(node)));
-                        watched.until_the_end().await;
+                // If the caller has stopped waiting, `send` drops the node, which stops it.
+                match wire(self, plan, machine, &handle).await {
+                    Ok((wired, inner)) if matches!(wired.folder, Folder::Empty(..)) => {
+                        drop(sender.send(Ok(Node::new(inner))));
+                        let shutdown = wired.shutdown.clone();
+                        match wired.bootstrap().await {
+                            Ok(watched) => watched.until_the_end().await,
+                            Err(cause) => shutdown.finish(cause).await,
+                        }
                     }
+                    Ok((wired, inner)) => match wired.start() {
+                        Ok(watched) => {
+                            drop(sender.send(Ok(Node::new(inner))));
+                            watched.until_the_end().await;
+                        }
+                        Err(error) => drop(sender.send(Err(error))),
+                    },
                     Err(error) => drop(sender.send(Err(error))),
                 }
             });
@@ -138,6 +171,59 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 }
 
+impl<S: StateMachine> Wired<S> {
+    /// Waits until the node knows its cluster, creates its log, and starts it.
+    async fn bootstrap(mut self) -> Result<Watched, NodeError> {
+        let (node, bootstrap) = (self.plan.node.get(), Arc::clone(&self.main_loop.bootstrap));
+        tracing::info!(
+            node,
+            "the data directory is empty: asking all initial members whether a cluster exists"
+        );
+        let cluster =
+            find_cluster(&bootstrap, &mut self.main_loop, &self.applier, &mut self.shared.applier_queue)
+                .await?;
+        let Folder::Empty(dir, record) = self.folder else { unreachable!("only an empty node bootstraps") };
+        let opened = record.bootstrap(&dir, &cluster).and_then(|()| {
+            open_log(
+                dir,
+                Wanted { cluster: cluster.id, node: self.plan.node },
+                record.incarnation,
+                &self.main_loop.config,
+                self.shared.options.level_max,
+            )
+        });
+        let (log, stored, identity) =
+            opened.map_err(|error| NodeError::Bootstrap(self.plan.data_error(error).to_string()))?;
+        tracing::info!(node, cluster = %cluster.id, founder = !stored.hard_state.behind, "bootstrapped");
+        self.folder = Folder::Open(Box::new(log));
+        self.shared.options.cluster = cluster.id;
+        self.main_loop.known_peers.attach(identity, stored.hard_state.behind);
+        self.main_loop.replica.on_bootstrapped(Raft::new(self.raft.clone(), stored));
+        bootstrap.with(Bootstrap::on_persisted);
+        let membership = self.main_loop.replica.raft().membership();
+        self.main_loop.link(&membership);
+        if membership.voters.len() == 1 {
+            // The only voter has waited long enough already.
+            let _ = self.shared.inbox.try_send(Mail::Done(Input::Campaign));
+        }
+        self.start().map_err(|error| NodeError::Bootstrap(error.to_string()))
+    }
+
+    /// Starts the worker threads and the main loop.
+    fn start(self) -> Result<Watched, StartError> {
+        let Wired { plan, main_loop, folder, applier, shared, shutdown, .. } = self;
+        let Folder::Open(log) = folder else { unreachable!("a node starts after its bootstrap") };
+        if main_loop.replica.raft().is_behind() {
+            tracing::info!(
+                node = plan.node.get(),
+                "this node is new or has lost data: it neither votes nor counts until the other voters have committed a new entry without it"
+            );
+        }
+        let workers = workers(shared, *log, applier, &main_loop.metrics);
+        Watched::start(NodeParts { main_loop, workers, shutdown })
+    }
+}
+
 /// Creates all parts of a node and connects them.
 #[expect(clippy::too_many_lines, reason = "one line for each part: they read best in one list")]
 async fn wire<S: StateMachine>(
@@ -145,14 +231,21 @@ async fn wire<S: StateMachine>(
     plan: Plan,
     machine: S,
     links: &Handle,
-) -> Result<(NodeParts<S>, Inner), StartError> {
+) -> Result<(Wired<S>, Inner), StartError> {
     let skipped = builder.skipped.iter().map(|name| name.parse()).collect::<Result<Vec<_>, String>>();
     let skipped = skipped.map_err(StartError::Config)?;
+    let picks_port = matches!(builder.listen, Listen::OwnPeerAddress);
     let listener = listen(links, builder.listen, plan.own_address()).await?;
     let listens = listener.local_addr().to_string();
     let config = builder.config;
     let understood = Level::supported_with(machine.feature_level_max());
-    let opened = open(&builder.directory, &plan, &config, understood)?;
+    let welcome = Arc::new(KnownMembers::default());
+    let known_peers = Arc::new(KnownPeers::new(Arc::clone(&welcome)));
+    // Nobody can know the address of a single node that listens on any free port, so it need not wait for calls.
+    let is_hidden = plan.own_address() == ALONE && picks_port;
+    let Opened { disk, folder, stored, bootstrap, incarnation } =
+        open(&plan, &config, understood, &known_peers, is_hidden)?;
+    let bootstrap = Arc::new(SharedBootstrap::new(bootstrap));
 
     let (inbox, mails) = mpsc::channel(config.inbox_len_max);
     let inbox_budget = Arc::new(InboxBudget::new(config.inbox_bytes_max, config.pending_bytes_max));
@@ -162,16 +255,12 @@ async fn wire<S: StateMachine>(
     let metrics = Arc::new(Metrics::default());
     let clock = Clock::start(config.tick);
 
-    let welcome = Arc::new(KnownMembers::default());
-    let seal_key = opened.incarnation;
-    let known_peers = Arc::new(KnownPeers::new(opened.identity, Arc::clone(&welcome)));
-    let endpoint =
-        endpoint(&plan, &config, opened.incarnation, Arc::clone(&known_peers), Arc::clone(&welcome))?;
+    let endpoint = endpoint(&plan, &config, incarnation, &bootstrap, &known_peers, Arc::clone(&welcome))?;
     let endpoint = Arc::new(Endpoint { tls: builder.tls.clone(), ..endpoint });
     if let Some(tls) = builder.tls {
         links.spawn(tls.keep_current());
     }
-    let connect = connect(&endpoint, &inbox, &tasks, links.clone(), opened.incarnation);
+    let connect = connect(&endpoint, &inbox, &tasks, links.clone(), incarnation);
     let inbound = {
         let _runtime = links.enter();
         listener.serve(endpoint, inbox.clone(), decode, &tasks, links_stop.clone())
@@ -179,7 +268,7 @@ async fn wire<S: StateMachine>(
     let peers = Arc::new(Peers::new(connect, links_stop.clone(), welcome));
 
     let piece_bytes = config.snapshot_piece_bytes;
-    let (cluster, group) = (plan.cluster, GroupId::default());
+    let (cluster, group) = (bootstrap.cluster().unwrap_or(ClusterId::NIL), GroupId::default());
     let options = SnapshotOptions { cluster, group, piece_bytes, level_max: understood };
     let held = Level {
         engine: config.engine_level_max.unwrap_or(u16::MAX),
@@ -188,28 +277,33 @@ async fn wire<S: StateMachine>(
     let features = understood.or_lower(held);
     let mut applier = Applier::new(machine, understood, SessionLimits::default());
     applier.skip(skipped);
-    let found = restore(&mut applier, &opened.disk, &options);
-    let found = found.map_err(|source| StartError::Data { directory: builder.directory.clone(), source })?;
+    let found = restore(&mut applier, &disk, &options).map_err(|source| plan.data_error(source))?;
     let addresses = plan.addresses(&listens);
-    let mut replica = replica(&plan, &config, addresses.clone(), opened.stored, features, seal_key)?;
+    let (raft, replica) = replica_config(&plan, &config, addresses.clone(), features, incarnation)?;
+    let mut replica = Replica::new(replica, Raft::new(raft.clone(), stored));
     if let Some(name) = found {
         replica.step(Input::SnapshotTaken { name });
     }
     let reached = addresses.get(&plan.node).cloned().unwrap_or(listens);
     let status = first_status(&plan, &replica, reached, builder.api_address, features);
+    let status = NodeStatus { bootstrapping: bootstrap.cluster().is_none(), ..status };
     let published = Published { status, replica: replica.status().metrics };
     let (published_sender, published) = watch::channel(Arc::new(published));
-    let (log, disk) = (opened.log, opened.disk);
     let backups = BackupSource::new(disk.clone(), options);
-    let ground = SharedParts {
-        log,
+    let (log_jobs, log_queue) = mpsc::channel(LOG_QUEUE_LEN_MAX);
+    let (applier_jobs, applier_queue) = mpsc::channel(APPLIER_QUEUE_LEN_MAX);
+    let (piece_jobs, piece_queue) = mpsc::channel(PIECE_QUEUE_LEN_MAX);
+    let jobs = Jobs { log: log_jobs, applier: applier_jobs, pieces: piece_jobs };
+    let shared = SharedParts {
         disk,
         options,
         peers: Arc::clone(&peers),
         inbox: inbox.clone(),
         clock: clock.clone(),
+        log_queue,
+        applier_queue,
+        piece_queue,
     };
-    let (workers, jobs) = workers(ground, applier, &metrics);
     let (traces, _) = broadcast::channel(TRACES_LEN_MAX);
     let main_loop = Loop {
         replica,
@@ -220,6 +314,7 @@ async fn wire<S: StateMachine>(
         peers,
         inbound,
         known_peers,
+        bootstrap: Arc::clone(&bootstrap),
         jobs,
         directory: Directory::new(plan.node, addresses),
         published: published_sender,
@@ -240,7 +335,6 @@ async fn wire<S: StateMachine>(
     };
     main_loop.link(&main_loop.replica.raft().membership());
     let (ended_sender, ended) = watch::channel(None);
-    let cluster = plan.cluster;
     let stops = stop.clone();
     let inner = Inner {
         inbox,
@@ -250,40 +344,40 @@ async fn wire<S: StateMachine>(
         ended,
         stop: stops,
         metrics,
-        cluster,
+        bootstrap,
         backups,
         traces,
     };
-    let node = plan.node;
-    Ok((NodeParts { node, main_loop, workers, tasks, links_stop, stop, ended: ended_sender }, inner))
+    let shutdown = Shutdown { node: plan.node, tasks, links_stop, stop, ended: ended_sender };
+    Ok((Wired { plan, main_loop, folder, applier, shared, raft, shutdown }, inner))
 }
 
-/// The handles that the worker threads of a node share.
+/// The handles that the worker threads of a node share, and the queues of jobs from the main loop.
 struct SharedParts {
-    log: Log<RealDisk>,
     disk: RealDisk,
     options: SnapshotOptions,
     peers: Arc<Peers>,
     inbox: mpsc::Sender<Mail>,
     clock: Clock,
+    log_queue: mpsc::Receiver<LogJob>,
+    applier_queue: mpsc::Receiver<ApplierJob>,
+    piece_queue: mpsc::Receiver<PieceJob>,
 }
 
-/// Creates the worker threads of a node, and the queues for their jobs.
+/// Creates the worker threads of a node.
 fn workers<S: StateMachine>(
-    ground: SharedParts,
+    shared: SharedParts,
+    log: Log<RealDisk>,
     applier: Applier<S>,
     metrics: &Arc<Metrics>,
-) -> (Workers<S>, Jobs) {
-    let SharedParts { log, disk, options, peers, inbox, clock } = ground;
-    let (log_jobs, log_queue) = mpsc::channel(LOG_QUEUE_LEN_MAX);
+) -> Workers<S> {
+    let SharedParts { disk, options, peers, inbox, clock, log_queue, applier_queue, piece_queue } = shared;
     let (reader_jobs, reader_queue) = mpsc::channel(READER_QUEUE_LEN_MAX);
-    let (applier_jobs, applier_queue) = mpsc::channel(APPLIER_QUEUE_LEN_MAX);
     let (write_jobs, write_queue) = mpsc::channel(WRITE_QUEUE_LEN_MAX);
-    let (piece_jobs, piece_queue) = mpsc::channel(PIECE_QUEUE_LEN_MAX);
     // A capacity of 1 is enough: the log thread requests only one preallocated segment file at a time.
     let (spare_jobs, spare_queue) = mpsc::channel(1);
     let (spares_in, spares) = mpsc::channel(1);
-    let workers = Workers {
+    Workers {
         log: LogWorker {
             refuses: false,
             log,
@@ -309,8 +403,7 @@ fn workers<S: StateMachine>(
         },
         snapshots: SnapshotWorker { disk: disk.clone(), options, jobs: write_queue, inbox: inbox.clone() },
         pieces: PieceWorker { disk, options, jobs: piece_queue, inbox, arriving: None },
-    };
-    (workers, Jobs { log: log_jobs, applier: applier_jobs, pieces: piece_jobs })
+    }
 }
 
 /// Restores the newest snapshot, if there is one, so that only the later entries are applied again.
@@ -337,8 +430,9 @@ fn check<S>(builder: &NodeBuilder<S>) -> Result<Plan, StartError> {
     if let Some(Err(error)) = builder.tls.as_ref().map(|tls| tls.check_node(builder.id)) {
         return refuse(error.to_string());
     }
-    if let Some(cluster) = builder.joins {
-        return Ok(Plan { node, cluster, members: Vec::new(), voters: BTreeSet::new() });
+    let (directory, token, joins) = (builder.directory.clone(), token_hash(&builder.cluster), builder.joins);
+    if joins.is_some() {
+        return Ok(Plan { node, directory, token, joins, members: Vec::new(), voters: BTreeSet::new() });
     }
     let mut members = builder.members.clone();
     if members.is_empty() {
@@ -363,8 +457,7 @@ fn check<S>(builder: &NodeBuilder<S>) -> Result<Plan, StartError> {
             builder.id
         ));
     }
-    let cluster = cluster_id(&builder.cluster, &voters);
-    Ok(Plan { node, cluster, members, voters })
+    Ok(Plan { node, directory, token, joins, members, voters })
 }
 
 /// The node id and the cluster of the data in a directory; `None` if there is none. A node that has joined finds its
@@ -373,26 +466,31 @@ fn check<S>(builder: &NodeBuilder<S>) -> Result<Plan, StartError> {
 /// # Errors
 /// If the directory cannot be read or its identity is damaged.
 pub fn identity_in(directory: &Path) -> Result<Option<(u64, ClusterId)>, StartError> {
+    Ok(record_in(directory)?.and_then(|record| Some((record.node.get(), record.cluster?.id))))
+}
+
+/// Whether the data in a directory is that of a node that formed a cluster with this token on its own, rather than of a node that joined one.
+///
+/// # Errors
+/// If the directory cannot be read or its identity is damaged.
+pub fn founded_alone(directory: &Path, token: &str) -> Result<bool, StartError> {
+    let Some(NodeRecord { node, cluster: Some(cluster), .. }) = record_in(directory)? else {
+        return Ok(false);
+    };
+    Ok(cluster.id.has_token(token_hash(token)) && cluster.founders.into_keys().eq([node]))
+}
+
+fn record_in(directory: &Path) -> Result<Option<NodeRecord>, StartError> {
     if !directory.is_dir() {
         return Ok(None);
     }
-    let found = RealDisk::open(directory).and_then(|disk| quorate_log::owner_of(&disk));
-    let found = found.map_err(|source| StartError::Data { directory: directory.to_path_buf(), source })?;
-    Ok(found.map(|owner| (owner.node.get(), owner.cluster)))
+    let found = RealDisk::open(directory).and_then(|disk| NodeRecord::read(&disk));
+    found.map_err(|source| StartError::Data { directory: directory.to_path_buf(), source })
 }
 
-/// Computes the id of a new cluster whose only member is node `id`. `token` is the cluster token, as passed to `NodeBuilder::cluster`. Returns `None`
-/// if `id` is not a valid node id.
-pub fn cluster_of_one(token: &str, id: u64) -> Option<ClusterId> {
-    NodeId::checked(id).map(|node| cluster_id(token, &BTreeSet::from([node])))
-}
-
-/// Computes the cluster id: the first 16 bytes of SHA-256 over `token` (from `NodeBuilder::cluster`) and the ids of the
-/// initial members. All members get the same id without communicating.
-pub(crate) fn cluster_id(token: &str, voters: &BTreeSet<NodeId>) -> ClusterId {
-    let mut bytes = [&(token.len() as u64).to_le_bytes(), token.as_bytes()].concat();
-    bytes.extend(voters.iter().flat_map(|voter| voter.get().to_le_bytes()));
-    ClusterId(short_hash(&bytes))
+/// The hash of a cluster token, which cluster ids and bootstrap probes are derived from.
+pub(crate) fn token_hash(token: &str) -> u128 {
+    u128::from_le_bytes(short_hash(token.as_bytes()))
 }
 
 /// The first 16 bytes of the SHA-256 of `bytes`.
@@ -422,43 +520,92 @@ async fn bind(listen: Listen, own_address: String) -> Result<Listener, StartErro
     Listener::bind(&address).await.map_err(|source| StartError::Listen { address, source })
 }
 
-/// Opens the data directory. This blocks the node's own thread, on which nothing else runs yet.
+/// What a node finds in its data directory.
+struct Opened {
+    disk: RealDisk,
+    folder: Folder,
+    stored: Stored,
+    bootstrap: Bootstrap,
+    incarnation: u128,
+}
+
+/// Opens the data directory, and its log if the cluster is known. With `forms_at_once`, a single empty node forms its cluster here. This blocks the
+/// node's own thread, on which nothing else runs yet.
 fn open(
-    directory: &Path,
     plan: &Plan,
     config: &Config,
     level_max: Level,
-) -> Result<OpenedFolder, StartError> {
-    let wanted = Wanted { cluster: plan.cluster, node: plan.node };
-    // A node that joins starts with an empty log and no members. The leader sends both.
-    let bootstrap = (!plan.voters.is_empty()).then(|| Membership::of_voters(plan.voters.iter().copied()));
+    known_peers: &KnownPeers,
+    forms_at_once: bool,
+) -> Result<Opened, StartError> {
+    let (node, token, fresh, random) = (plan.node, plan.token, random_u128()?, random_u128()?);
+    let open = || -> Result<Opened, LogError> {
+        let disk = RealDisk::open(&plan.directory)?;
+        let dir = DataDir::open(disk.clone())?;
+        let record = NodeRecord::open_or_create(&dir, node, fresh)?;
+        let cluster = match (plan.joins, &record.cluster) {
+            (Some(cluster), _) => cluster,
+            (None, Some(cluster)) if cluster.id.has_token(token) => cluster.id,
+            (None, Some(cluster)) => return Err(LogError::OtherToken { found: cluster.id }),
+            (None, None) => {
+                let (incarnation, members) = (record.incarnation, plan.voters.clone());
+                let mut bootstrap =
+                    Bootstrap::new(BootstrapConfig { node, incarnation, token, members, random });
+                if forms_at_once {
+                    bootstrap.allow_forming();
+                }
+                let Some(cluster) = bootstrap.decision() else {
+                    let stored = Stored::of_entries(HardState::default(), Vec::new());
+                    return Ok(Opened {
+                        disk,
+                        folder: Folder::Empty(dir, record),
+                        stored,
+                        bootstrap,
+                        incarnation,
+                    });
+                };
+                record.bootstrap(&dir, cluster)?;
+                cluster.id
+            }
+        };
+        let (log, stored, identity) = open_log(dir, Wanted { cluster, node }, fresh, config, level_max)?;
+        let (bootstrap, incarnation) =
+            (Bootstrap::member(identity.cluster().clone()), identity.incarnation());
+        known_peers.attach(identity, stored.hard_state.behind);
+        Ok(Opened { disk, folder: Folder::Open(Box::new(log)), stored, bootstrap, incarnation })
+    };
+    open().map_err(|source| plan.data_error(source))
+}
+
+/// Opens or creates the log of a node whose cluster is known. `fresh` is 128 random bits.
+fn open_log(
+    dir: DataDir<RealDisk>,
+    wanted: Wanted,
+    fresh: u128,
+    config: &Config,
+    level_max: Level,
+) -> Result<(Log<RealDisk>, Stored, Identity<RealDisk>), LogError> {
+    let (identity, _) = Identity::open_or_create(&dir, wanted, fresh)?;
     let options = LogOptions {
         segment_bytes: config.segment_bytes,
         window_bytes_max: config.window_bytes_max,
         opens_damaged: true,
         level_max,
-        ..LogOptions::new(plan.cluster, bootstrap)
+        ..identity.log_options()
     };
-    let incarnation = random_u128()?;
-    let open = || -> Result<OpenedFolder, LogError> {
-        let disk = RealDisk::open(directory)?;
-        let dir = DataDir::open(disk.clone())?;
-        let (identity, _) = Identity::open_or_create(&dir, wanted, incarnation)?;
-        let (log, stored) = Log::open(dir, options)?;
-        for note in log.notes() {
-            tracing::warn!("damage: {note}");
-        }
-        let incarnation = identity.incarnation();
-        Ok(OpenedFolder { disk, log, stored, identity, incarnation })
-    };
-    open().map_err(|source| StartError::Data { directory: directory.to_path_buf(), source })
+    let (log, stored) = Log::open(dir, options)?;
+    for note in log.notes() {
+        tracing::warn!("damage: {note}");
+    }
+    Ok((log, stored, identity))
 }
 
 fn endpoint(
     plan: &Plan,
     config: &Config,
     incarnation: u128,
-    known_peers: Arc<KnownPeers>,
+    bootstrap: &Arc<SharedBootstrap>,
+    known_peers: &Arc<KnownPeers>,
     welcome: Arc<KnownMembers>,
 ) -> Result<Endpoint, StartError> {
     let limits = TransportConfig {
@@ -468,17 +615,19 @@ fn endpoint(
     };
     limits.validate().map_err(StartError::Config)?;
     let own = quorate_transport::Identity {
-        cluster: plan.cluster,
+        cluster: ClusterId::NIL,
         group: GroupId::default(),
         node: plan.node,
         incarnation,
     };
-    let shown = Arc::clone(&known_peers);
+    let [shown, behind, known_peers] = [(); 3].map(|()| Arc::clone(known_peers));
     let start = move || shown.start();
     let check_peer = move |peer: NodeId, shown: Shown, opener: Opener| known_peers.check(peer, shown, opener);
     let is_member = move |peer: NodeId| welcome.is_member(peer);
     Ok(Endpoint {
         identity: own,
+        bootstrap: Arc::clone(bootstrap),
+        is_behind: Arc::new(move || behind.is_behind()),
         incarnation_for: Arc::new(move |peer| incarnation_for(incarnation, peer)),
         config: limits,
         tls: None,
@@ -530,7 +679,6 @@ fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
             tracing::warn!(%peer, "ignored a peer that refuses this node with an invalid start");
             Mail::Nothing
         }
-        LinkEvent::Disowned => Mail::Done(Input::Disowned),
         LinkEvent::Down { peer, .. } => Mail::Done(Input::Dropped { peer }),
         LinkEvent::Unreachable { peer } => Mail::Done(Input::ConnectionRefused { peer }),
     }
@@ -544,14 +692,13 @@ fn decode(inbound: Inbound) -> Result<Mail, String> {
     Ok(Mail::Received { from: inbound.from, messages, room: inbound.room })
 }
 
-fn replica(
+fn replica_config(
     plan: &Plan,
     config: &Config,
     addresses: BTreeMap<NodeId, String>,
-    stored: Stored,
     features: Level,
     seal_key: u128,
-) -> Result<Replica, StartError> {
+) -> Result<(RaftConfig, ReplicaConfig), StartError> {
     let session = random_u128()?;
     #[allow(clippy::cast_possible_truncation)] // Any 64 of the random bits make a seed.
     let seed = session as u64;
@@ -592,7 +739,7 @@ fn replica(
         ..ReplicaConfig::new(session.max(1), seed)
     };
     replica.validate().map_err(StartError::Config)?;
-    Ok(Replica::new(replica, Raft::new(raft, stored)))
+    Ok((raft, replica))
 }
 
 fn first_status(
@@ -631,10 +778,9 @@ mod tests {
 
     /// Peers store both values. They would refuse a node if a newer version of Quorate computed other values.
     #[test]
-    fn the_cluster_id_and_the_incarnation_for_a_peer_never_change() {
-        let [one, two] = [1, 2].map(|id| NodeId::checked(id).unwrap());
-        let cluster = super::cluster_id("shop", &[one, two].into());
-        assert_eq!(u128::from_be_bytes(cluster.0), 0xf054cb3d5417f4ebf5bbcff6488687e6);
+    fn the_hash_of_a_token_and_the_incarnation_for_a_peer_never_change() {
+        let two = NodeId::new(2);
+        assert_eq!(super::token_hash("shop").to_le_bytes()[..4], [0x8d, 0x90, 0x1, 0xd3]);
         assert_eq!(super::incarnation_for(7, two), 0xb94052c2cd8e3ea96becf0400ad153b7);
     }
 }

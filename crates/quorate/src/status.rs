@@ -55,8 +55,11 @@ pub struct NodeStatus {
     pub removed: bool,
     /// Whether the node's disk is full. The node accepts no proposals and does not lead until there is disk space.
     pub disk_full: bool,
-    /// Whether the node's data directory is an older copy. The node neither votes nor counts in quorums until it has caught up with a leader.
+    /// Whether the node started from an empty data directory or an older copy. It neither votes nor counts in quorums until the other voters have
+    /// committed a new entry without it, and it holds that entry.
     pub behind: bool,
+    /// Whether the node has an empty data directory and waits for the other initial members to form or name a cluster.
+    pub bootstrapping: bool,
     /// The current term.
     pub term: u64,
     /// The known leader; 0 for none.
@@ -270,6 +273,7 @@ impl NodeStatus {
                 &mut self.removed,
                 &mut self.disk_full,
                 &mut self.behind,
+                &mut self.bootstrapping,
             ],
         }
     }
@@ -371,6 +375,7 @@ mod tests {
             removed: true,
             disk_full: true,
             behind: true,
+            bootstrapping: true,
             term: 7,
             leader: 2,
             last_index: 100,

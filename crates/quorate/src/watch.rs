@@ -31,9 +31,15 @@ pub(crate) struct Workers<S: StateMachine> {
 
 /// The parts of a node before they are started.
 pub(crate) struct NodeParts<S: StateMachine> {
-    pub(crate) node: NodeId,
     pub(crate) main_loop: Loop,
     pub(crate) workers: Workers<S>,
+    pub(crate) shutdown: Shutdown,
+}
+
+/// What it takes to end a node, whether or not its worker threads were started.
+#[derive(Clone)]
+pub(crate) struct Shutdown {
+    pub(crate) node: NodeId,
     /// The tasks of the links, the listener and all connections.
     pub(crate) tasks: TaskTracker,
     /// Stops the tasks of the links, the listener and all connections.
@@ -44,42 +50,9 @@ pub(crate) struct NodeParts<S: StateMachine> {
     pub(crate) ended: watch::Sender<Option<NodeError>>,
 }
 
-/// Receives the result of a thread.
-type Ending = oneshot::Receiver<Result<(), NodeError>>;
-
-/// A node whose parts are running.
-pub(crate) struct Watched {
-    node: NodeId,
-    main_loop: JoinHandle<Result<(), NodeError>>,
-    threads: Vec<(&'static str, Ending)>,
-    tasks: TaskTracker,
-    links_stop: CancellationToken,
-    stop: CancellationToken,
-    ended: watch::Sender<Option<NodeError>>,
-}
-
-impl Watched {
-    /// Starts the worker threads and the main loop of a node.
-    pub(crate) fn start<S: StateMachine>(parts: NodeParts<S>) -> Result<Watched, StartError> {
-        let NodeParts { node, main_loop, workers, tasks, links_stop, stop, ended } = parts;
-        let Workers { log, reader, spare, applier, snapshots, pieces } = workers;
-        let threads = vec![
-            ("log", spawn(node, "log", move || log.run())?),
-            ("log reader", spawn(node, "log reader", move || reader.run())?),
-            ("spare", spawn(node, "spare", move || spare.run())?),
-            ("applier", spawn(node, "applier", move || applier.run())?),
-            ("snapshots", spawn(node, "snapshots", move || snapshots.run())?),
-            ("pieces", spawn(node, "pieces", move || pieces.run())?),
-        ];
-        let main_loop = tokio::spawn(main_loop.run());
-        Ok(Watched { node, main_loop, threads, tasks, links_stop, stop, ended })
-    }
-
-    /// Waits until the main loop or a worker thread ends. Then stops the rest of the node, and publishes why the node stopped.
-    pub(crate) async fn until_the_end(self) {
-        let cause = run_until_first_end(self.main_loop, self.threads, &self.stop).await;
-        // The worker threads have ended, so no disk write is pending. Close the connections only now, so that the
-        // acknowledgements of the last writes can still be sent.
+impl Shutdown {
+    /// Closes the connections, and publishes why the node stopped.
+    pub(crate) async fn finish(self, cause: NodeError) {
         self.links_stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -90,6 +63,43 @@ impl Watched {
             tracing::error!(node, %cause, "stopped");
         }
         self.ended.send_replace(Some(cause));
+    }
+}
+
+/// Receives the result of a thread.
+type Ending = oneshot::Receiver<Result<(), NodeError>>;
+
+/// A node whose parts are running.
+pub(crate) struct Watched {
+    main_loop: JoinHandle<Result<(), NodeError>>,
+    threads: Vec<(&'static str, Ending)>,
+    shutdown: Shutdown,
+}
+
+impl Watched {
+    /// Starts the worker threads and the main loop of a node.
+    pub(crate) fn start<S: StateMachine>(parts: NodeParts<S>) -> Result<Watched, StartError> {
+        let NodeParts { mut main_loop, workers, shutdown } = parts;
+        let node = shutdown.node;
+        let Workers { log, reader, spare, applier, snapshots, pieces } = workers;
+        let threads = vec![
+            ("log", spawn(node, "log", move || log.run())?),
+            ("log reader", spawn(node, "log reader", move || reader.run())?),
+            ("spare", spawn(node, "spare", move || spare.run())?),
+            ("applier", spawn(node, "applier", move || applier.run())?),
+            ("snapshots", spawn(node, "snapshots", move || snapshots.run())?),
+            ("pieces", spawn(node, "pieces", move || pieces.run())?),
+        ];
+        let main_loop = tokio::spawn(async move { main_loop.run().await });
+        Ok(Watched { main_loop, threads, shutdown })
+    }
+
+    /// Waits until the main loop or a worker thread ends. Then stops the rest of the node, and publishes why the node stopped.
+    pub(crate) async fn until_the_end(self) {
+        let cause = run_until_first_end(self.main_loop, self.threads, &self.shutdown.stop).await;
+        // The worker threads have ended, so no disk write is pending. Close the connections only now, so that the
+        // acknowledgements of the last writes can still be sent.
+        self.shutdown.finish(cause).await;
     }
 }
 
@@ -143,6 +153,7 @@ fn worst(causes: Vec<Result<(), NodeError>>) -> NodeError {
         | NodeError::Restore(_)
         | NodeError::Superseded { .. }
         | NodeError::Disk(_)
+        | NodeError::Bootstrap(_)
         | NodeError::Behind { .. } => 1,
         NodeError::Ended { .. } => 2,
         NodeError::Stopped => 3,

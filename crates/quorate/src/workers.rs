@@ -283,6 +283,13 @@ impl SpareWorker {
     }
 }
 
+/// Runs a read on the applied state.
+pub(crate) fn serve_read<S: StateMachine>(applier: &Applier<S>, read: ReadMail, time_ms: u64) {
+    let position =
+        AppliedPosition { applied: applier.applied(), timestamp_ms: applier.read_time_ms(time_ms) };
+    read.run(applier.state() as &dyn Any, position);
+}
+
 /// The applier thread.
 pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(crate) applier: Applier<S>,
@@ -330,11 +337,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                     sent.map_err(|_| NodeError::Ended { part: "snapshots" })?;
                 }
                 ApplierJob::Restore { last } => self.restore(last)?,
-                ApplierJob::Read { read, time_ms } => {
-                    let applied = self.applier.applied();
-                    let timestamp_ms = self.applier.read_time_ms(time_ms);
-                    read.run(self.applier.state() as &dyn Any, AppliedPosition { applied, timestamp_ms });
-                }
+                ApplierJob::Read { read, time_ms } => serve_read(&self.applier, read, time_ms),
             }
         }
         Ok(())

@@ -65,6 +65,18 @@ impl Divergence {
         is_due.then(|| std::mem::take(&mut self.untold))
     }
 
+    /// The hashes of this node that contradict `marks` of the peer `from`. Hashes that the peer has sent before are skipped, so that two nodes do
+    /// not contradict each other for ever.
+    pub(crate) fn objections(&self, node: NodeId, from: NodeId, marks: &[StateMark]) -> Vec<StateMark> {
+        let objection = |mark: &StateMark| {
+            let hashes = self.marks.get(&mark.index)?;
+            let hash = *hashes.get(&node)?;
+            (hash != mark.hash && hashes.get(&from) != Some(&mark.hash))
+                .then_some(StateMark { hash, ..*mark })
+        };
+        marks.iter().filter_map(objection).collect()
+    }
+
     /// Stores the state hashes `marks` that the node `from` computed. At the log index of each one, compares this node's hash with the hashes of the peers.
     ///
     /// `node` is the id of this node, and may equal `from`. A restarted peer may send a hash for the same index again; the new hash replaces the old one.

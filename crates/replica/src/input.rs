@@ -158,8 +158,6 @@ pub enum Input {
         /// The newer start number of this node that the peer has seen.
         known: u64,
     },
-    /// A peer refuses the connection, because the peer does not know this node, or knows this node with a different data folder.
-    Disowned,
     /// A peer has opened a new connection to this node. Its earlier messages may be lost.
     PeerConnected {
         /// The peer that opened the connection.

@@ -140,6 +140,16 @@ impl Replica {
         }
     }
 
+    /// Replaces the empty protocol state of a node that had no cluster yet. Callers that wait for a leader keep waiting.
+    ///
+    /// # Panics
+    /// If this replica has a log already, or `raft` starts from a snapshot.
+    pub fn on_bootstrapped(&mut self, raft: Raft) {
+        assert!(self.raft.last().index == Index(0), "a node is bootstrapped once");
+        assert!(raft.snapshot().index == Index(0), "a new log has no snapshot");
+        self.raft = raft;
+    }
+
     /// Starts a turn. The clocks are read once for all inputs of the turn.
     ///
     /// # Panics
@@ -210,7 +220,6 @@ impl Replica {
             Input::PeerConnected { peer } => self.resend_if_leader(peer),
             Input::ConnectionRefused { peer } => self.raft.step(ready::Input::ConnectionRefused { peer }),
             Input::OlderStart { peer, known } => self.on_older_start(peer, known),
-            Input::Disowned => self.raft.step(ready::Input::Disowned),
             Input::Dropped { peer } => self.raft.step(ready::Input::Dropped { peer }),
             Input::Campaign => self.raft.step(ready::Input::Campaign),
             Input::Cluster { ticket, request } => self.on_cluster(Asker::Local(ticket), request),
@@ -563,6 +572,12 @@ impl Replica {
 
     fn on_marks(&mut self, from: NodeId, marks: Vec<StateMark>) {
         let (membership, node) = (self.raft.membership(), self.raft.node());
+        // A peer that was down or lagging has missed this node's hashes, and would never learn that it has diverged.
+        let objections =
+            if from == node { Vec::new() } else { self.divergence.objections(node, from, &marks) };
+        if !objections.is_empty() {
+            self.send(from, PeerMessage::StateMarks { marks: objections });
+        }
         self.effects.extend(self.divergence.on_marks(&membership, node, from, marks).map(Effect::Diverged));
     }
 

@@ -12,6 +12,14 @@ use crate::app::{App, within};
 use crate::call::Call;
 use crate::problem::{Failure, json};
 
+impl App {
+    /// The id of the cluster in hex. Fails while the node is not bootstrapped.
+    pub(crate) fn cluster_id(&self) -> Result<String, Failure> {
+        let id = self.node.cluster_id().ok_or(ProposeError::NoLeader { leader: None });
+        id.map(|id| id.to_string()).map_err(|error| Failure::propose(&error))
+    }
+}
+
 /// `GET /v1/cluster`: the state of each member, or the reason why it did not answer in time.
 pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;

@@ -455,11 +455,10 @@ impl ServerConfig {
     /// If the data folder cannot be read.
     pub fn joined(&mut self) -> Result<Option<u64>, quorate::StartError> {
         if self.joined.is_none() && self.cluster.members.is_empty() {
-            // With an empty `cluster.members`, the node either joined a cluster or founded one alone. The stored cluster id tells which.
-            let token = &self.cluster.token;
-            let began = |id, cluster| quorate::cluster_of_one(token, id) == Some(cluster);
+            // With an empty `cluster.members`, the node either joined a cluster or founded one alone.
+            let founded = quorate::founded_alone(&self.node.data_dir, &self.cluster.token)?;
             let found = quorate::identity_in(&self.node.data_dir)?;
-            self.joined = found.filter(|(id, cluster)| self.cluster.join.is_some() || !began(*id, *cluster));
+            self.joined = found.filter(|_| self.cluster.join.is_some() || !founded);
         }
         if let Some((id, _)) = self.joined {
             self.node.id = id;

@@ -122,8 +122,8 @@ impl App {
             return *word;
         }
         let birth_ms = self.node.read_stale(Registry::feed_birth_ms).await.map(|found| found.value);
-        let Ok(Some(birth_ms)) = birth_ms else { return 0 };
-        *self.feed_word.get_or_init(|| word_of(&self.node.cluster_id().to_string(), birth_ms))
+        let (Ok(Some(birth_ms)), Ok(cluster)) = (birth_ms, self.cluster_id()) else { return 0 };
+        *self.feed_word.get_or_init(|| word_of(&cluster, birth_ms))
     }
 
     /// Validates a feed position from a client and returns its `Place`. Without a position, returns the current end of the feed.

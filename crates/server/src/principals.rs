@@ -65,7 +65,7 @@ pub(crate) async fn add_key(app: App, call: Call) -> Result<Response, Failure> {
     let bytes = from_hex(&public_key).ok_or_else(|| {
         Failure::malformed("`public_key` is not an Ed25519 key", "send 32 bytes as 64 lower-case hex digits")
     })?;
-    let key = Some(PublicKey { bytes, cluster: app.node.cluster_id().to_string() });
+    let key = Some(PublicKey { bytes, cluster: app.cluster_id()? });
     change_key(&app, &call, key).await
 }
 
@@ -163,7 +163,7 @@ async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> R
         TableOutcome::Invalid => return Err(translate::strange_reply()),
     }
     in_force(app, changed.index).await;
-    Ok(json(200, &PrincipalChanged { name, cluster: app.node.cluster_id().to_string() }))
+    Ok(json(200, &PrincipalChanged { name, cluster: app.cluster_id()? }))
 }
 
 fn refused(detail: impl Into<String>, hint: impl Into<String>) -> Failure {

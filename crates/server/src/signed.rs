@@ -97,7 +97,7 @@ mod tests {
         let operator = [("authorization", &*token("p2"))];
         let (status, body) = guarded.ask("PUT", "/v1/principals/p0/key", &operator, &body).await;
         assert_eq!(status, 200, "{body}");
-        let cluster = guarded.server.node().cluster_id().to_string();
+        let cluster = guarded.server.node().cluster_id().unwrap().to_string();
         assert!(body.contains(&cluster), "{body}");
         let instances = "/v1/machines/lifecycle/instances";
         for id in ["a", "b"] {

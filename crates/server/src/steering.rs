@@ -52,7 +52,7 @@ pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
         }
     };
     let id = ask_leader(&app, &call, adding).await?;
-    Ok(json(200, &MemberAdded { id, cluster: app.node.cluster_id().to_string() }))
+    Ok(json(200, &MemberAdded { id, cluster: app.cluster_id()? }))
 }
 
 /// `POST /v1/cluster/members/{node}/promote`: makes a learner a voter when it has caught up.

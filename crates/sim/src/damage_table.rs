@@ -14,7 +14,7 @@ use crate::disk::SimDisk;
 use crate::event::Event;
 use crate::host::Carried;
 use crate::ledger::Append;
-use crate::member::{Frame, Member, Store};
+use crate::member::{Frame, Member, Store, WALL_START_MS, bootstrap};
 use crate::network::{Network, NetworkOptions};
 use crate::profile::{Faults, Limits, Profile, SECOND_US};
 use crate::request::{ClientId, Request, RequestKind, RequestName, Response, ResponseKind};
@@ -156,6 +156,8 @@ impl Trial {
             .collect();
         for member in members.values_mut() {
             member.note_damage(Store::Repairing);
+            // Each pattern runs later than the cluster that wrote the disks, which has seed 0.
+            member.set_wall(WALL_START_MS + seed.min(1) * 3_600_000);
             member.start(&mut scene)?;
         }
         Ok(Trial { scene, members, answered: BTreeSet::new() })
@@ -216,12 +218,13 @@ impl Trial {
         match event {
             Event::Tick(life) => of(members, life.node).on_tick(scene, life),
             Event::Work(life, work) => of(members, life.node).on_work(scene, life, work)?,
-            Event::Arrive { from, to, kind, body, incarnation, .. } => {
-                of(members, to).on_message(scene, Frame { from: from.node, kind, body, incarnation })?;
+            Event::Arrive { from, to, kind, body, cluster, .. } => {
+                of(members, to).on_message(scene, Frame { from: from.node, kind, body, cluster })?;
             }
             Event::Response(Response { request, kind: ResponseKind::Proposed(Ok(_)) }) => {
                 self.answered.insert(request.operation);
             }
+            Event::Bootstrap(step) => bootstrap::step(scene, members, *step)?,
             Event::Restart(node) => of(members, node).start(scene)?,
             Event::Response(_)
             | Event::Request { .. }

@@ -1,10 +1,11 @@
 //! The events of a simulation run. They wait in the event queue of `Scene` until `World` executes them.
 
 use bytes::Bytes;
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_core::types::{ClusterId, EntryId, Index, NodeId};
 use quorate_log::ReadPlan;
 use quorate_replica::effect::FetchPurpose;
 
+use crate::member::bootstrap::Step;
 use crate::request::{ClientId, Request, Response};
 
 /// A scheduled event of the simulation. An event for a running node identifies its process (`Life`), and is ignored if that process has crashed.
@@ -26,8 +27,8 @@ pub enum Event {
         body: Bytes,
         /// The virtual time at which the message was sent, in microseconds.
         sent_us: u64,
-        /// The incarnation of the sender's store, which the sender showed in the handshake.
-        incarnation: u128,
+        /// The sender's cluster.
+        cluster: ClusterId,
     },
     /// The request of a client arrives at a node.
     Request {
@@ -47,6 +48,8 @@ pub enum Event {
     },
     /// The next scheduled fault strikes.
     Fault,
+    /// A node without a cluster takes a step of the bootstrap protocol.
+    Bootstrap(Box<Step>),
     /// A node is started again.
     Restart(NodeId),
     /// A started node connects to a peer. The peer either accepts the connection, or replies that the connecting node runs on an older copy of its own disk.

@@ -6,6 +6,7 @@ pub mod class;
 pub(crate) mod hostile;
 mod losses;
 mod refusals;
+pub(crate) mod wipes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -190,8 +191,10 @@ impl Faults {
             | Class::BitRot
             | Class::Misdirect
             | Class::MisdirectedRead
-            | Class::LostWrite
-            | Class::Wipe => self.act_on_disk(scene, members, class, anyone),
+            | Class::LostWrite => self.act_on_disk(scene, members, class, anyone),
+            Class::Wipe => {
+                wipes::wipe(scene, members, if self.rng.chance(300) { target } else { anyone }, SECOND_US)
+            }
             Class::ForeignLog => self.grow_foreign_log(scene, members, target),
             Class::Losses => self.lose(scene, members),
             Class::Ambush => self.lie_in_wait(scene, members),
@@ -233,7 +236,12 @@ impl Faults {
     ) -> bool {
         let early = scene.now_us < scene.profile.faults.damage_from_us;
         let sound = members.values().all(|member| member.store() == Store::Sound);
-        if early || !sound || scene.members_change || scene.nodes.len() < 3 {
+        if early
+            || !sound
+            || scene.members_change
+            || scene.nodes.len() < 3
+            || !members.values().all(Member::has_run)
+        {
             return false;
         }
         // Prefer a node with an outdated term: the copy of its disk may then hold uncommitted entries that conflict with later commits.
@@ -560,7 +568,6 @@ impl Faults {
         if class.damages() && (early || repairing || scene.members_change || !may_damage(members, node)) {
             return false;
         }
-        let known = members.values().filter(|member| member.knows(node)).count();
         let Some(member) = members.get_mut(&node) else { return false };
         let disk = member.disk().clone();
         match class {
@@ -588,11 +595,6 @@ impl Faults {
             Class::LostWrite => {
                 member.note_damage(Store::Lied);
                 disk.inject(Fault::SyncLie, self.rng.below(10));
-            }
-            // Wipe a node only if all peers have recorded its incarnation. A peer without that record could not detect the new, empty disk.
-            _ if known + 1 == scene.nodes.len() => {
-                member.wipe(scene, Rng::new(self.rng.next_u64()));
-                scene.after(self.rng.below(SECOND_US), Event::Restart(node));
             }
             _ => return false,
         }

@@ -57,13 +57,17 @@ pub(crate) fn heal(
 ) -> Result<Vec<NodeId>, Violation> {
     scene.end_faults();
     let quorum = scene.nodes.len() / 2 + 1;
-    let comes_back = |member: &Member| matches!(member.store(), Store::Sound | Store::Repairing);
+    let comes_back =
+        |member: &Member| matches!(member.store(), Store::Sound | Store::Repairing | Store::Wiped);
     let mut core: Vec<NodeId> =
         members.iter().filter(|(_, member)| comes_back(member)).map(|(node, _)| *node).collect();
     assert!(core.len() >= quorum, "damage leaves a quorum of sound disks");
     // Heal all nodes after a membership change, because the quorum might need any of them. Also heal all nodes during a repair,
     // because any of them may hold the only copy of a lost entry.
-    let repairing = members.values().any(|member| member.store() == Store::Repairing);
+    // A bootstrap needs all initial members, and a wiped node needs a quorum without it.
+    let repairing = members
+        .values()
+        .any(|member| matches!(member.store(), Store::Repairing | Store::Wiped) || !member.has_run());
     let all = rng.chance(500) || scene.members_change || repairing;
     while !all && core.len() > quorum {
         let one = *rng.pick(&core).expect("a core has members");

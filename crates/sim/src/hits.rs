@@ -48,7 +48,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 ];
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least once over many runs.
-const CONSEQUENCES: [&str; 78] = [
+const CONSEQUENCES: [&str; 83] = [
     "two processes of one node",
     "older of two processes stopped",
     "older copy of a disk put back",
@@ -126,5 +126,10 @@ const CONSEQUENCES: [&str; 78] = [
     "transfer: another leads",
     "transfer: given up",
     "transfer: refused",
-    "wiped node refused",
+    "wiped node rejoined",
+    "wiped node accepted by a peer",
+    "bootstrap: disk wiped",
+    "bootstrap: power lost",
+    "bootstrap: new cluster after all disks were lost",
+    "stalled after the loss of a quorum",
 ];

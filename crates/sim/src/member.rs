@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::status::{Role, Status};
-use quorate_core::types::{Index, NodeId};
-use quorate_log::LogError;
+use quorate_core::types::{ClusterId, Index, NodeId};
+use quorate_log::{LogError, owner_of};
 use quorate_replica::applier::Applier;
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::input::{Input, Now};
 use quorate_replica::peer_codec;
 
+use self::bootstrap::Bootstrapping;
 use crate::check::Violation;
 use crate::clock::Clock;
 use crate::disk::SimDisk;
@@ -23,6 +24,7 @@ use crate::running::{NotStarted, Running, Stopped};
 use crate::scene::Scene;
 use crate::store;
 
+pub mod bootstrap;
 pub(crate) mod two_processes;
 
 /// A message as it comes off the wire.
@@ -34,8 +36,8 @@ pub struct Frame {
     pub kind: u8,
     /// The encoded message.
     pub body: Bytes,
-    /// The incarnation of the sender's store.
-    pub incarnation: u128,
+    /// The sender's cluster.
+    pub cluster: ClusterId,
 }
 
 /// A node, running or not.
@@ -44,6 +46,10 @@ pub struct Member {
     disk: SimDisk,
     starts: u64,
     running: Option<Running>,
+    /// The process, while it belongs to no cluster. Invariant: `None` if `running` is set.
+    bootstrapping: Option<Bootstrapping>,
+    /// Whether the node has run Raft on its current disk.
+    has_run: bool,
     clock: Clock,
     /// The monotonic clock of a node with leases: it runs at a rate of its own, and never stands still.
     steady: Option<Clock>,
@@ -55,8 +61,7 @@ pub struct Member {
     paused_until_us: u64,
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
-    /// Whether the node's current disk may have faked a sync or returned wrong bytes. The field `store` does not always show this fault, because
-    /// `Store::Wiped` is never overwritten.
+    /// Whether the node's current disk may have faked a sync or returned wrong bytes.
     disk_lied: bool,
     /// Whether the node is shut down permanently.
     retired: bool,
@@ -86,7 +91,7 @@ pub enum Store {
     Damaged,
     /// The disk has reported a sync that it did not do, or returned the wrong bytes. No log can survive this fault; it can only detect it.
     Lied,
-    /// All data was deleted: the node forgot its votes, and its peers must refuse it.
+    /// All data was deleted. The node becomes `Sound` again when it has rejoined.
     Wiped,
 }
 
@@ -106,6 +111,8 @@ impl Member {
             disk,
             starts: 0,
             running: None,
+            bootstrapping: None,
+            has_run: false,
             clock: Clock::new(clock_per_mille),
             steady: None,
             store: Store::Sound,
@@ -157,10 +164,10 @@ impl Member {
         self.store
     }
 
-    /// Records damage to the data folder. The states `Lied` and `Wiped` are never overwritten.
+    /// Records damage to the data folder. The state `Lied` is never overwritten.
     pub fn note_damage(&mut self, damage: Store) {
         self.disk_lied |= damage == Store::Lied;
-        if matches!(self.store, Store::Sound | Store::Repairing | Store::Damaged) {
+        if self.store != Store::Lied {
             self.store = damage;
         }
     }
@@ -171,14 +178,15 @@ impl Member {
         self.disk = SimDisk::new(rng);
         self.store = Store::Wiped;
         self.start_shown = 0;
-        self.disk_lied = false;
+        self.copy = None;
+        self.has_run = false;
         scene.checks.on_wipe(self.node);
         scene.mark(self.node, || "loses all that it ever stored".into());
     }
 
-    /// The id of the node's running process, and the incarnation of its data folder; `None` if the node is down.
-    pub fn shown(&self) -> Option<(Life, u128)> {
-        self.running.as_ref().map(|running| (running.life(), running.incarnation()))
+    /// The id of the node's running process, and its cluster; `None` if the node is down.
+    pub fn shown(&self) -> Option<(Life, ClusterId)> {
+        self.running.as_ref().map(|running| (running.life(), running.cluster().id))
     }
 
     /// Whether all peers in `nodes` have accepted this node's handshake since an older copy replaced its disk. True if the disk was not replaced.
@@ -218,10 +226,7 @@ impl Member {
 
     /// Performs the handshake with `other`. Returns false if the handshake must be retried.
     pub(crate) fn connects_to(&mut self, scene: &mut Scene, other: &mut Member) -> bool {
-        let wiped = self.store == Store::Wiped || other.store == Store::Wiped;
-        let (Some(running), Some(called), false) = (&mut self.running, &mut other.running, wiped) else {
-            return wiped;
-        };
+        let (Some(running), Some(called)) = (&mut self.running, &mut other.running) else { return false };
         if !running.connects_to(scene, called) {
             return false;
         }
@@ -240,9 +245,9 @@ impl Member {
         true
     }
 
-    /// Whether this node runs and has recorded the incarnation of `peer`.
-    pub fn knows(&self, peer: NodeId) -> bool {
-        self.running.as_ref().is_some_and(|running| running.knows(peer))
+    /// Whether the node has run Raft on its current disk.
+    pub(crate) fn has_run(&self) -> bool {
+        self.has_run
     }
 
     /// Pauses the node's tick clock. At the time `since_us`, the clock resumes at `per_mille` thousandths of its normal speed.
@@ -355,26 +360,45 @@ impl Member {
     /// # Errors
     /// When the log has lost durable data, or does not open although the disk is intact.
     pub fn start(&mut self, scene: &mut Scene) -> Result<(), Violation> {
-        if self.running.is_some() || self.retired {
+        if self.running.is_some() || self.bootstrapping.is_some() || self.retired {
             return Ok(());
         }
         self.starts += 1;
-        let node = self.node;
-        let life = Life { node, number: self.starts };
-        let troubled = self.disk.is_troubled();
+        self.run(scene, Life { node: self.node, number: self.starts })
+    }
+
+    /// Begins the bootstrap, or opens the log if the node belongs to a cluster. `Ok(None)` if the node does not run Raft yet.
+    fn open(&mut self, scene: &mut Scene, life: Life) -> Result<Option<Running>, NotStarted> {
         // Give each start of the node a pseudo-random value. As in production, it distinguishes two starts with the same start number.
-        let value = hash_word(hash_word(HASH_START, node.get()), self.starts);
-        let incarnation = u128::from(node.get()) << 64 | u128::from(value);
-        match Running::start(life, self.disk.clone(), incarnation, self.clock, scene) {
-            Ok(running) if self.store == Store::Sound && running.is_damaged() => {
+        let value = hash_word(hash_word(HASH_START, life.node.get()), life.number);
+        let fresh = u128::from(life.node.get()) << 64 | u128::from(value);
+        if self.begin_bootstrap(scene, life, fresh).map_err(NotStarted::Disk)? {
+            return Ok(None);
+        }
+        if scene.voters.contains(&self.node) {
+            let owner = owner_of(&self.disk).map_err(NotStarted::Disk)?.expect("the node is bootstrapped");
+            scene.enter_cluster(self.node, owner.cluster).map_err(NotStarted::Broken)?;
+        }
+        let cluster = scene.cluster.expect("nodes join only a cluster that runs");
+        if scene.is_replaced {
+            return Ok(None);
+        }
+        Running::start(life, self.disk.clone(), cluster, fresh, self.clock, scene).map(Some)
+    }
+
+    fn run(&mut self, scene: &mut Scene, life: Life) -> Result<(), Violation> {
+        let (node, troubled) = (self.node, self.disk.is_troubled());
+        match self.open(scene, life) {
+            Ok(None) => {}
+            Ok(Some(running)) if self.store == Store::Sound && running.is_damaged() => {
                 return Err(Violation::safety(
                     "a sound disk loses nothing",
                     running.raft().status().to_string(),
                 ));
             }
-            Ok(running) => {
+            Ok(Some(running)) => {
                 self.running = Some(running);
-                return Ok(());
+                self.has_run = true;
             }
             Err(NotStarted::Level) => scene.after(STOPPED_PAUSE_US, Event::Restart(node)),
             Err(NotStarted::Broken(violation)) if !self.disk_lied => return Err(violation),
@@ -389,7 +413,7 @@ impl Member {
                 scene.count("start refused by a failing disk");
                 scene.after(STOPPED_PAUSE_US, Event::Restart(node));
             }
-            Err(NotStarted::Disk(error)) if !matches!(self.store, Store::Sound | Store::Repairing) => {
+            Err(NotStarted::Disk(error)) if matches!(self.store, Store::Damaged | Store::Lied) => {
                 scene.mark(node, || format!("stays down: {error}"));
                 scene.count("start refused on a damaged disk");
                 self.retired = true;
@@ -407,7 +431,7 @@ impl Member {
     /// Kills the node's process. If `power` is true, the node also loses power, so unsynced data may be lost or torn. Otherwise
     /// all written data stays.
     pub fn crash(&mut self, scene: &mut Scene, power: bool) {
-        if self.running.take().is_none() {
+        if self.running.take().is_none() && self.bootstrapping.take().is_none() {
             return;
         }
         if power {
@@ -481,7 +505,7 @@ impl Member {
         true
     }
 
-    /// Checks the incarnation of the sender, decodes the frame, and gives the message to the node.
+    /// Checks the cluster of the sender, decodes the frame, and gives the message to the node.
     ///
     /// # Errors
     /// When the frame cannot be decoded.
@@ -489,20 +513,11 @@ impl Member {
         if let Some(older) = self.older_for(scene, frame.from) {
             return older.on_message(scene, frame);
         }
-        let Frame { from, kind, body, incarnation } = frame;
-        let wiped = self.store == Store::Wiped;
-        let Some(running) = &mut self.running else { return Ok(()) };
-        match running.welcomes(from, incarnation) {
-            // Peers refuse a wiped node in the handshake, so the wiped node receives nothing from them.
-            Ok(()) if wiped => return Ok(()),
-            Ok(()) => {}
-            Err(LogError::OtherIncarnation { .. }) => {
-                scene.count("wiped node refused");
-                return Ok(());
-            }
-            // A local disk error made the handshake fail, so there is no connection.
-            Err(_) => return Ok(()),
-        }
+        let Frame { from, kind, body, cluster } = frame;
+        // Messages from and to earlier incarnations of a node are delivered, although the real transport drops most of them.
+        let Some(running) = self.running.as_mut().filter(|running| running.cluster().id == cluster) else {
+            return Ok(());
+        };
         let message = match peer_codec::decode(kind, body) {
             Ok(message) => message,
             Err(_) if scene.hostile == Some(from) => return Ok(()),
@@ -599,7 +614,12 @@ impl Member {
     fn look_at_repair(&mut self, scene: &mut Scene) {
         let Some(running) = &self.running else { return };
         let is_behind = running.raft().status().behind;
-        if self.store == Store::Sound && is_behind {
+        if self.store == Store::Wiped && !is_behind {
+            scene.count("wiped node rejoined");
+            self.store = Store::Sound;
+        }
+        // A node that joins starts as behind, without any fault.
+        if self.store == Store::Sound && is_behind && scene.voters.contains(&self.node) {
             // The node had recovered, but a late warning from a peer makes it assume data loss again, so it stops voting. Mark it
             // as `Repairing`, so that no fault damages another node meanwhile.
             self.store = Store::Repairing;
@@ -627,7 +647,7 @@ impl Member {
         let Some(running) = &self.running else { return Ok(()) };
         self.compactions += 1;
         let is_due = self.was_repaired || self.compactions.is_multiple_of(LOOKED_AT_EVERY);
-        if !is_due || self.disk_lied || !matches!(self.store, Store::Sound | Store::Repairing) {
+        if !is_due || self.disk_lied || matches!(self.store, Store::Damaged | Store::Lied) {
             return Ok(());
         }
         let fork = self.disk.fork(Rng::new(1));

@@ -10,8 +10,8 @@ use quorate_core::raft::Raft;
 use quorate_core::ready::{Fact, Write};
 use quorate_core::snapshot::SnapshotMeta;
 use quorate_core::status::Role;
-use quorate_core::types::{EntryId, Index, NodeId, Term, WriteNumber};
-use quorate_log::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare};
+use quorate_core::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
+use quorate_log::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare, Wanted};
 use quorate_replica::applier::Applier;
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::divergence::Difference;
@@ -142,16 +142,15 @@ impl Running {
     pub(crate) fn start(
         life: Life,
         disk: SimDisk,
+        cluster: ClusterId,
         incarnation: u128,
         clock: Clock,
         scene: &mut Scene,
     ) -> Result<Running, NotStarted> {
         let node = life.node;
         let limits = &scene.profile.limits;
-        // A node that joins knows no other node, and its log is empty.
-        let voters = if scene.voters.contains(&node) { scene.voters.as_slice() } else { &[] };
         let level_max = levels::level_max(life, &scene.profile);
-        let opened = store::open_folder(&disk, node, incarnation, voters, limits, level_max);
+        let opened = store::open_folder(&disk, Wanted { cluster, node }, incarnation, limits, level_max);
         let opened = opened.map_err(|error| {
             if matches!(error, LogError::LevelTooNew(_)) {
                 NotStarted::Level
@@ -169,7 +168,7 @@ impl Running {
         let mut timer = Timer::start(life, clock, scene.now_us);
         timer.set_deadline(scene, 1);
         let invitation = scene.guests.as_ref().map(Guests::invitation);
-        let raft = Raft::new(settings::core_config(life, &scene.profile), stored);
+        let raft = Raft::new(settings::core_config(life, identity.incarnation(), &scene.profile), stored);
         let mut running = Running {
             life,
             replica: Replica::new(settings::replica_config(life, &scene.profile), raft),
@@ -498,6 +497,9 @@ impl Running {
             let what = format!("{node} was asked to take over and may not vote yet");
             return Err(Violation::liveness("a successor may vote", what));
         }
+        if let Fact::CaughtUp { .. } = fact {
+            self.connect(scene);
+        }
         count_fact(scene, fact);
         scene.line(node, || format!("{fact:?}"));
         Ok(())
@@ -620,11 +622,11 @@ impl Running {
         }
         let (kind, body) = peer_codec::encode(message);
         let parcel = Parcel { from, to, kind: MessageKind::of(message), len: body.len() };
-        let (sent_us, incarnation) = (scene.now_us, self.incarnation());
+        let (sent_us, cluster) = (scene.now_us, self.cluster().id);
         let arrivals = scene.network.judge(sent_us, parcel);
         self.trace_message(scene, to, message, arrivals);
         let Arrivals { first: Some(first_us), copy } = arrivals else { return Ok(()) };
-        let arrival = |body| Event::Arrive { from: self.life, to, kind, body, sent_us, incarnation };
+        let arrival = |body| Event::Arrive { from: self.life, to, kind, body, sent_us, cluster };
         // Clone the body only for a duplicate: a move is cheaper, and nearly all messages arrive once.
         let repeated = copy.map(|copy_us| (copy_us, body.clone()));
         scene.at(first_us, arrival(body));

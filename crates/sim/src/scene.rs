@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::NodeId;
+use quorate_core::types::{ClusterId, NodeId};
 
-use crate::check::Checks;
 use crate::check::guests::Guests;
+use crate::check::{Checks, Violation};
 use crate::doubles::Doubles;
 use crate::event::Event;
+use crate::faults::wipes::Wipes;
 use crate::network::{Network, NetworkOptions};
 use crate::profile::Profile;
 use crate::queue::{Queue, Scheduled};
@@ -32,6 +33,11 @@ pub struct Scene {
     /// Whether a membership change has been requested. From then on the simulator damages no disk, because too many voters of the new membership
     /// might be affected.
     pub members_change: bool,
+    /// The newest cluster that the initial members have formed; `None` before the bootstrap.
+    pub(crate) cluster: Option<ClusterId>,
+    /// Whether a new cluster has replaced one that had a history, because all initial members lost their disks. That ends the run.
+    pub(crate) is_replaced: bool,
+    pub(crate) wipes: Wipes,
     /// The simulated network between the nodes.
     pub network: Network,
     /// The nodes that run twice: one process on the original disk, and a second process on a copy.
@@ -82,6 +88,9 @@ impl Scene {
             nodes: voters.clone(),
             hostile: None,
             members_change: false,
+            cluster: None,
+            is_replaced: false,
+            wipes: Wipes::draw(seed, &profile),
             voters,
             profile,
             network,
@@ -108,6 +117,20 @@ impl Scene {
             Vec::new()
         };
         if members.is_empty() { self.nodes.clone() } else { members }
+    }
+
+    /// Records that the initial member `node` starts in `cluster`.
+    ///
+    /// # Errors
+    /// When another initial member's disk names another cluster.
+    pub(crate) fn enter_cluster(&mut self, node: NodeId, cluster: ClusterId) -> Result<(), Violation> {
+        let is_new = self.cluster.replace(cluster).is_some_and(|before| before != cluster);
+        self.checks.on_cluster(node, cluster, is_new)?;
+        if is_new {
+            self.count("bootstrap: new cluster after all disks were lost");
+            self.is_replaced = self.checks.leaders() > 0 || self.nodes != self.voters;
+        }
+        Ok(())
     }
 
     /// Lets `event` happen after `delay_us`.

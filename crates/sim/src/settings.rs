@@ -11,7 +11,7 @@ use crate::profile::{Leases, Profile};
 use crate::rng::{HASH_START, hash_word};
 
 /// The Raft settings for one start of a node.
-pub(crate) fn core_config(life: Life, profile: &Profile) -> Config {
+pub(crate) fn core_config(life: Life, incarnation: u128, profile: &Profile) -> Config {
     let limits = &profile.limits;
     let config = Config {
         seed: hash_word(hash_word(HASH_START, life.node.get()), life.number),
@@ -25,7 +25,7 @@ pub(crate) fn core_config(life: Life, profile: &Profile) -> Config {
         reads_len_max: limits.reads_len_max,
         features: levels::level_max(life, profile),
         priority: profile.priority(life.node),
-        seal_key: u128::from(life.node.get()),
+        seal_key: incarnation,
         greeting_ticks: if life.number > 1 { limits.election_timeout_ticks } else { 0 },
         ..Config::new(life.node)
     };

@@ -22,7 +22,11 @@ use crate::{levels, store};
 impl Running {
     /// The node's snapshot settings: the piece size, and the highest feature level that its binary can read.
     fn snapshot_options(&self, scene: &Scene) -> SnapshotOptions {
-        store::snapshot_options(&scene.profile.limits, levels::level_max(self.life, &scene.profile))
+        store::snapshot_options(
+            self.cluster().id,
+            &scene.profile.limits,
+            levels::level_max(self.life, &scene.profile),
+        )
     }
 
     /// Restores the applier from the newest snapshot, if there is one.

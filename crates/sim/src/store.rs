@@ -4,7 +4,7 @@ use quorate_core::entry::{Entry, Membership};
 use quorate_core::level::Level;
 use quorate_core::stored::Stored;
 use quorate_core::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId};
-use quorate_log::{DataDir, Identity, Log, LogError, LogOptions, SnapshotOptions, Wanted};
+use quorate_log::{DataDir, Identity, Log, LogError, LogOptions, SnapshotOptions, Wanted, owner_of};
 
 use crate::disk::SimDisk;
 use crate::profile::Limits;
@@ -22,29 +22,35 @@ pub(crate) struct Opened {
     pub(crate) identity: Identity<SimDisk>,
 }
 
-/// Opens a node's data folder. `voters` are the initial voters, or empty for a joining node. A new folder gets `incarnation`. The
+/// Opens a node's data folder. A new folder joins `wanted.cluster` and gets `incarnation`. The
 /// node's binary supports feature levels up to `level_max`.
 pub(crate) fn open_folder(
     disk: &SimDisk,
-    node: NodeId,
+    wanted: Wanted,
     incarnation: u128,
-    voters: &[NodeId],
     limits: &Limits,
     level_max: Level,
 ) -> Result<Opened, LogError> {
     let dir = DataDir::open(disk.clone())?;
-    let (identity, _) = Identity::open_or_create(&dir, Wanted { cluster: CLUSTER, node }, incarnation)?;
-    let options = options(voters, limits.window_bytes_max, limits.segment_bytes);
-    let (log, stored) = Log::open(dir, LogOptions { level_max, ..options })?;
+    let (identity, _) = Identity::open_or_create(&dir, wanted, incarnation)?;
+    let Limits { window_bytes_max, segment_bytes, .. } = *limits;
+    let options = LogOptions {
+        segment_bytes,
+        window_bytes_max,
+        opens_damaged: true,
+        level_max,
+        ..identity.log_options()
+    };
+    let (log, stored) = Log::open(dir, options)?;
     let entries = held(&log, disk, &stored)?;
     Ok(Opened { log, stored, entries, identity })
 }
 
 /// Returns the `StartId` that a process would use if it started on this disk. If a new id is needed, it is generated from 0 instead of a random
 /// number. Does not change the disk.
-pub(crate) fn next_start(disk: &SimDisk, node: NodeId) -> Option<StartId> {
+pub(crate) fn next_start(disk: &SimDisk) -> Option<StartId> {
     let dir = DataDir::open(disk.fork(Rng::new(0))).ok()?;
-    let (identity, _) = Identity::open_or_create(&dir, Wanted { cluster: CLUSTER, node }, 0).ok()?;
+    let (identity, _) = Identity::open_or_create(&dir, owner_of(dir.disk()).ok()??, 0).ok()?;
     Some(identity.start())
 }
 
@@ -55,7 +61,8 @@ pub(crate) fn open(
     window_bytes_max: usize,
     segment_bytes: u64,
 ) -> Result<(Log<SimDisk>, Stored, Vec<Entry>), LogError> {
-    let options = options(voters, window_bytes_max, segment_bytes);
+    let cluster = owner_of(disk)?.map_or(CLUSTER, |owner| owner.cluster);
+    let options = LogOptions { cluster, ..options(voters, window_bytes_max, segment_bytes) };
     let (log, stored) = Log::open(DataDir::open(disk.clone())?, options)?;
     let entries = held(&log, disk, &stored)?;
     Ok((log, stored, entries))
@@ -95,8 +102,8 @@ pub(crate) const SNAPSHOTS: SnapshotOptions =
     SnapshotOptions { cluster: CLUSTER, group: GroupId(0), piece_bytes: 64, level_max: Level::MAX };
 
 /// The snapshot settings for simulated nodes, with the piece size of the run.
-pub(crate) fn snapshot_options(limits: &Limits, level_max: Level) -> SnapshotOptions {
-    SnapshotOptions { piece_bytes: limits.piece_bytes, level_max, ..SNAPSHOTS }
+pub(crate) fn snapshot_options(cluster: ClusterId, limits: &Limits, level_max: Level) -> SnapshotOptions {
+    SnapshotOptions { cluster, piece_bytes: limits.piece_bytes, level_max, ..SNAPSHOTS }
 }
 
 /// Reads all entries in `from..=through` from the log.
@@ -116,5 +123,5 @@ pub(crate) fn read(
     Ok(entries)
 }
 
-/// The name of every simulated cluster.
+/// The id of the clusters in scripted tests, which skip the bootstrap.
 const CLUSTER: ClusterId = ClusterId(*b"simulated cluste");

@@ -14,7 +14,7 @@ use crate::event::{Event, Life};
 use crate::faults::Faults;
 use crate::guest::Invitation;
 use crate::ledger::Ledger;
-use crate::member::{Frame, Member, Store};
+use crate::member::{Frame, Member, Store, bootstrap};
 use crate::network::{Network, NetworkOptions};
 use crate::profile::{Profile, SECOND_US};
 use crate::request::{ClientId, SCOUTS};
@@ -171,12 +171,24 @@ impl World {
         self.begin()?;
         self.faults.schedule(&mut self.scene);
         let faulty_us = self.scene.profile.faulty_us;
-        while let Some(event) = self.scene.take_before(faulty_us) {
+        while !self.scene.is_replaced
+            && let Some(event) = self.scene.take_before(faulty_us)
+        {
             self.happen(event)?;
+        }
+        if self.scene.is_replaced {
+            return Ok(self.report());
         }
         self.heal()?;
         let deadline_us = self.scene.profile.faulty_us + self.scene.profile.healing_us_max;
         while !self.has_converged() {
+            if self.scene.is_replaced {
+                return Ok(self.report());
+            }
+            if self.scene.wipes.may_stall && self.scene.now_us > faulty_us + STALLED_US {
+                self.scene.count("stalled after the loss of a quorum");
+                return Ok(self.report());
+            }
             if self.scene.now_us > deadline_us {
                 return Err(Violation::liveness("a healed quorum converges and serves", self.describe()));
             }
@@ -190,7 +202,10 @@ impl World {
     /// Starts all nodes and clients.
     fn begin(&mut self) -> Result<(), Violation> {
         for member in self.members.values_mut() {
-            member.start(&mut self.scene)?;
+            match self.scene.wipes.first_start_us() {
+                0 => member.start(&mut self.scene)?,
+                late_us => self.scene.after(late_us, Event::Restart(member.node())),
+            }
         }
         for client in &mut self.clients {
             client.start(&mut self.scene);
@@ -261,9 +276,9 @@ impl World {
         match event {
             Event::Tick(life) => member(&mut self.members, life.node).on_tick(scene, life),
             Event::Work(life, work) => member(&mut self.members, life.node).on_work(scene, life, work)?,
-            Event::Arrive { from, to, kind, body, sent_us, incarnation } => {
+            Event::Arrive { from, to, kind, body, sent_us, cluster } => {
                 if !scene.network.lost_in_reset(sent_us, from, to) {
-                    let frame = Frame { from: from.node, kind, body, incarnation };
+                    let frame = Frame { from: from.node, kind, body, cluster };
                     member(&mut self.members, to).on_message(scene, frame)?;
                 }
             }
@@ -283,6 +298,7 @@ impl World {
             }
             Event::Fault => {}
             Event::Restart(node) => member(&mut self.members, node).start(scene)?,
+            Event::Bootstrap(step) => bootstrap::step(scene, &mut self.members, *step)?,
             Event::Handshake { from, to } => shake_hands(scene, &mut self.members, from, to),
             Event::Reconnect { from, to } => reconnect(scene, &mut self.members, from, to),
             Event::PutBack(node) => {
@@ -387,7 +403,7 @@ impl World {
         let committed = self.scene.checks.committed();
         let whole = |node: &NodeId| {
             let member = &self.members[node];
-            let repaired = member.store() != Store::Repairing;
+            let repaired = !matches!(member.store(), Store::Repairing | Store::Wiped);
             let timers = member.state().is_some_and(|state| state.next_timer_ms().is_none());
             member.is_running() && repaired && timers && self.scene.checks.applied(*node) == committed
         };
@@ -524,6 +540,9 @@ impl Report {
 
 /// A run with `--drill` fails on purpose at its Nth fault. This constant is N.
 pub const DRILL_FAULT: u64 = 5;
+
+/// How long a cluster that may have lost its quorum gets to converge, in microseconds.
+const STALLED_US: u64 = 5 * SECOND_US;
 
 /// How long a healed cluster may still change its leader freely, in microseconds.
 const SETTLE_US: u64 = SECOND_US;

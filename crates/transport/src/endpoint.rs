@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_tls::{Holder, Shown as Certificate, Tls};
 
+use crate::bootstrap::SharedBootstrap;
 use crate::config::TransportConfig;
 use crate::error::{LinkError, Refusal, RefusalCode};
 
@@ -20,7 +21,7 @@ pub struct Identity {
     /// The node's id.
     pub node: NodeId,
     /// The random id of the node's data folder, as shown to the other side of the connection. A node that has lost its disk comes back with a
-    /// different incarnation. Its peers then refuse it, because it has forgotten its votes.
+    /// different incarnation.
     pub incarnation: u128,
 }
 
@@ -31,6 +32,8 @@ pub struct Shown {
     pub incarnation: u128,
     /// Identifies the current run of the node. A peer that has seen a later run knows that the node uses an older copy of its data folder.
     pub start: StartId,
+    /// Whether the node neither votes nor counts, because it has lost data.
+    pub behind: bool,
 }
 
 /// Which of the two nodes opened a connection.
@@ -48,12 +51,15 @@ pub enum PeerFault {
     /// This node does not know the other one as a member.
     #[error("the node is not a member")]
     UnknownNode,
-    /// The peer's incarnation (the id of its data folder) differs from the recorded one: its disk was replaced, or two processes use its node id.
+    /// The peer's incarnation (the id of its data folder) differs from the recorded one, and this node has not found it at the peer's address.
     #[error("its incarnation was {known:032x} before")]
     OtherIncarnation {
         /// The incarnation that this node has recorded for the peer.
         known: u128,
     },
+    /// The peer runs on a data folder that a later incarnation has replaced.
+    #[error("its data directory was replaced by a later one")]
+    RetiredIncarnation,
     /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data folder, or a second process has started on a
     /// copy of that folder.
     #[error("a newer start of the node is known: number {}", known.number)]
@@ -90,8 +96,16 @@ impl PeerFault {
                 code: RefusalCode::OtherIncarnation,
                 known_start: None,
                 text: format!(
-                    "{local} knows {peer} with another data directory: its disk was replaced, or two processes run as {peer}. A node that has lost its disk has forgotten its votes: bring the old data \
-                     directory back, or let the machine join under a new id"
+                    "{local} knows {peer} with another data directory, and accepts a new one only after it has reached it at the address of \
+                     {peer}. If this lasts, check that address, and that only one process runs as {peer}"
+                ),
+            },
+            PeerFault::RetiredIncarnation => Refusal {
+                code: RefusalCode::OtherIncarnation,
+                known_start: None,
+                text: format!(
+                    "{peer} has been a member with a newer data directory since it last used this one: start it with that directory, or with \
+                     an empty one"
                 ),
             },
             PeerFault::Unanswered(_) => Refusal {
@@ -106,8 +120,10 @@ impl PeerFault {
 /// The identity of this node and its checks of other nodes.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// The identity of this node. Its `incarnation` field is never sent: each peer gets the value from `incarnation_for` instead.
+    /// The identity of this node. Handshakes take the cluster from `bootstrap` and the incarnation from `incarnation_for` instead.
     pub identity: Identity,
+    /// The cluster of this node, or the search for it.
+    pub bootstrap: Arc<SharedBootstrap>,
     /// Returns the incarnation (the id of the data folder) that this node sends to the given peer. Each peer gets a different value, so a peer cannot
     /// use its value to impersonate this node to other peers.
     pub incarnation_for: Arc<dyn Fn(NodeId) -> u128 + Send + Sync>,
@@ -118,6 +134,8 @@ pub struct Endpoint {
     /// Returns the `StartId` that this node sends in handshakes. The id can change at run time: the node raises its start number if a peer has seen a
     /// more recent start.
     pub start: Arc<dyn Fn() -> StartId + Send + Sync>,
+    /// Returns whether this node neither votes nor counts, because it has lost data.
+    pub is_behind: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Decides whether this node accepts a peer, given the incarnation and the `StartId` from the peer's handshake. Called in each incoming and
     /// outgoing handshake, after the cluster, group and node ids were checked. The function may block on file I/O, so it runs on a blocking thread.
     pub check_peer: Arc<dyn Fn(NodeId, Shown, Opener) -> Result<(), PeerFault> + Send + Sync>,
@@ -137,7 +155,8 @@ impl fmt::Debug for Endpoint {
 impl Endpoint {
     /// The identity that this node shows to a peer.
     pub(crate) fn identity_for(&self, peer: NodeId) -> Identity {
-        Identity { incarnation: (self.incarnation_for)(peer), ..self.identity }
+        let cluster = self.bootstrap.cluster().unwrap_or(ClusterId::NIL);
+        Identity { cluster, incarnation: (self.incarnation_for)(peer), ..self.identity }
     }
 }
 

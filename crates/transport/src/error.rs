@@ -117,6 +117,8 @@ pub enum RefusalCode {
     OlderStart,
     /// The certificate of a node was issued for a different node id.
     WrongCertificate,
+    /// The called node belongs to no cluster yet.
+    NoCluster,
     /// A code that this build does not know. The text gives the reason.
     Other(u8),
 }
@@ -133,6 +135,7 @@ impl fmt::Display for RefusalCode {
             RefusalCode::Unanswered => f.write_str("no answer"),
             RefusalCode::OlderStart => f.write_str("older start"),
             RefusalCode::WrongCertificate => f.write_str("wrong certificate"),
+            RefusalCode::NoCluster => f.write_str("no cluster yet"),
             RefusalCode::Other(number) => write!(f, "reason {number}"),
         }
     }
@@ -207,6 +210,9 @@ pub enum LinkError {
     /// The handshake was aborted, because more than `handshakes_max` were running and it was the oldest.
     #[error("too many handshakes in progress: the oldest one was closed")]
     CrowdedOut,
+    /// The handshake only carried a bootstrap probe, or was put off until this node knows its cluster.
+    #[error("{0}")]
+    Bootstrapping(&'static str),
     /// The node is stopping.
     #[error("this node is stopping")]
     Stopping,

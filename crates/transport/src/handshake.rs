@@ -12,6 +12,7 @@
 
 use std::ops::RangeInclusive;
 
+use quorate_core::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_core::types::{ClusterId, GroupId, NUMBER_MAX, NodeId, StartId};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -34,6 +35,10 @@ pub struct Hello {
     pub to: NodeId,
     /// Whether the connection is for latency-sensitive messages or for bulk transfers. If the handshake omits this field, the default is `Lane::Messages`.
     pub lane: Lane,
+    /// Whether the caller neither votes nor counts, because it has lost data.
+    pub behind: bool,
+    /// Set if the caller belongs to no cluster yet. Then the answer is [`Answer::Probed`] or a refusal.
+    pub probe: Option<Probe>,
 }
 
 /// The purpose of a connection. A node opens one connection of each kind to each peer, so that a large transfer never
@@ -64,6 +69,8 @@ pub enum Answer {
     Welcome(Welcome),
     /// The called node refuses the handshake and closes the connection.
     Refused(Refusal),
+    /// The called node answers a bootstrap probe and closes the connection.
+    Probed(ProbeReply),
 }
 
 impl Hello {
@@ -79,9 +86,19 @@ impl Hello {
         body.extend_from_slice(&self.from.incarnation.to_le_bytes());
         put_start(&mut body, self.start);
         if self.lane == Lane::Bulk {
-            body.extend_from_slice(&TAG_LANE.to_le_bytes());
-            body.extend_from_slice(&1u16.to_le_bytes());
-            body.push(LANE_BULK);
+            put_optional(&mut body, TAG_LANE, &[LANE_BULK]);
+        }
+        if self.behind {
+            put_optional(&mut body, TAG_BEHIND, &[]);
+        }
+        if let Some(Probe { token, members, round, confirm }) = self.probe {
+            let fields = [
+                &token.to_le_bytes()[..],
+                &members.to_le_bytes(),
+                &round.to_le_bytes(),
+                &[u8::from(confirm)],
+            ];
+            put_optional(&mut body, TAG_PROBE, &fields.concat());
         }
         seal(KIND_HELLO, &body)
     }
@@ -110,19 +127,23 @@ impl Hello {
             start: StartId { number: 0, value: 0 },
             to: fields.node()?,
             lane: Lane::Messages,
+            behind: false,
+            probe: None,
         };
         let incarnation = u128::from_le_bytes(fields.array()?);
         let start = fields.start()?;
-        let mut lane = Lane::Messages;
-        fields.optional(|tag, value| {
-            if tag == TAG_LANE && value == [LANE_BULK] {
-                lane = Lane::Bulk;
-            }
+        let (mut lane, mut behind, mut probe) = (Lane::Messages, false, None);
+        fields.optional(|tag, value| match tag {
+            TAG_LANE if value == [LANE_BULK] => lane = Lane::Bulk,
+            TAG_BEHIND => behind = true,
+            TAG_PROBE => probe = Some(HandshakeFields { rest: value }.probe()),
+            _ => {}
         })?;
+        let probe = probe.transpose()?;
         if hello.version_min > hello.version_max {
             return Err(HandshakeError::Malformed { what: "the oldest version is above the newest" });
         }
-        Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, ..hello })
+        Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, behind, probe, ..hello })
     }
 
     /// Checks the versions, cluster, group and node ids of a connecting peer. `local` is this node, which supports no
@@ -142,11 +163,11 @@ impl Hello {
             );
             return Err(Refusal { code: RefusalCode::NoCommonVersion, text, known_start: None });
         };
-        if self.from.cluster != local.cluster {
+        if self.probe.is_none() && local.cluster != ClusterId::NIL && self.from.cluster != local.cluster {
             // The refusal does not contain the cluster id, because an attacker could use the id to connect.
             let text = format!(
-                "{node} belongs to another cluster than {caller}: give all nodes of a cluster the same cluster token and the same \
-                 list of initial members, and check the address under which {caller} looks for {}",
+                "{node} belongs to another cluster than {caller}: check the address under which {caller} looks for {}. If it is right, \
+                 one of the two was started with the data directory or the cluster token of another cluster",
                 self.to
             );
             return Err(Refusal { code: RefusalCode::WrongCluster, text, known_start: None });
@@ -178,8 +199,12 @@ impl Answer {
                 body.extend_from_slice(&welcome.node.get().to_le_bytes());
                 body.extend_from_slice(&welcome.shown.incarnation.to_le_bytes());
                 put_start(&mut body, welcome.shown.start);
+                if welcome.shown.behind {
+                    put_optional(&mut body, TAG_BEHIND, &[]);
+                }
                 seal(KIND_WELCOME, &body)
             }
+            Answer::Probed(reply) => seal(KIND_PROBED, &encode_reply(reply)),
             Answer::Refused(refusal) => {
                 let mut end = refusal.text.len().min(REFUSAL_TEXT_BYTES_MAX);
                 while !refusal.text.is_char_boundary(end) {
@@ -212,8 +237,13 @@ impl Answer {
             KIND_WELCOME => Answer::Welcome(Welcome {
                 version: fields.u16()?,
                 node: fields.node()?,
-                shown: Shown { incarnation: u128::from_le_bytes(fields.array()?), start: fields.start()? },
+                shown: Shown {
+                    incarnation: u128::from_le_bytes(fields.array()?),
+                    start: fields.start()?,
+                    behind: false,
+                },
             }),
+            KIND_PROBED => Answer::Probed(fields.reply()?),
             KIND_REFUSED => {
                 let [number] = fields.array()?;
                 let length = usize::from(fields.u16()?);
@@ -226,12 +256,12 @@ impl Answer {
                 });
             }
         };
-        fields.optional(|tag, value| {
-            if let Answer::Refused(refusal) = &mut answer
-                && tag == TAG_KNOWN_START
-            {
-                refusal.known_start = HandshakeFields { rest: value }.start().ok();
+        fields.optional(|tag, value| match (&mut answer, tag) {
+            (Answer::Refused(refusal), TAG_KNOWN_START) => {
+                refusal.known_start = HandshakeFields { rest: value }.start().ok()
             }
+            (Answer::Welcome(welcome), TAG_BEHIND) => welcome.shown.behind = true,
+            _ => {}
         })?;
         Ok(answer)
     }
@@ -249,6 +279,7 @@ impl RefusalCode {
             RefusalCode::Unanswered => 7,
             RefusalCode::OlderStart => 8,
             RefusalCode::WrongCertificate => 9,
+            RefusalCode::NoCluster => 10,
             RefusalCode::Other(number) => number,
         }
     }
@@ -264,6 +295,7 @@ impl RefusalCode {
             7 => RefusalCode::Unanswered,
             8 => RefusalCode::OlderStart,
             9 => RefusalCode::WrongCertificate,
+            10 => RefusalCode::NoCluster,
             other => RefusalCode::Other(other),
         }
     }
@@ -393,6 +425,31 @@ impl<'a> HandshakeFields<'a> {
             .ok_or(HandshakeError::Malformed { what: "the number of a start is too large" })
     }
 
+    fn u64(&mut self) -> Result<u64, HandshakeError> {
+        Ok(u64::from_le_bytes(self.array()?))
+    }
+
+    fn probe(&mut self) -> Result<Probe, HandshakeError> {
+        let token = u128::from_le_bytes(self.array()?);
+        Ok(Probe { token, members: self.u64()?, round: self.u64()?, confirm: self.array()? != [0] })
+    }
+
+    fn reply(&mut self) -> Result<ProbeReply, HandshakeError> {
+        match self.array()? {
+            [0] => Ok(ProbeReply::Empty { incarnation: self.u64()? }),
+            [1] => {
+                let mut record = ClusterRecord::joined(ClusterId(self.array()?));
+                for _ in 0..self.u16()? {
+                    record.founders.insert(self.node()?, self.u64()?);
+                }
+                Ok(ProbeReply::Member(record))
+            }
+            [2] => Ok(ProbeReply::Busy),
+            [3] => Ok(ProbeReply::Mismatch),
+            _ => Err(HandshakeError::Malformed { what: "unknown reply to a bootstrap probe" }),
+        }
+    }
+
     /// Passes each optional field to `take`.
     fn optional(&mut self, mut take: impl FnMut(u16, &[u8])) -> Result<(), HandshakeError> {
         while !self.rest.is_empty() {
@@ -402,6 +459,29 @@ impl<'a> HandshakeFields<'a> {
         }
         Ok(())
     }
+}
+
+fn encode_reply(reply: &ProbeReply) -> Vec<u8> {
+    match reply {
+        ProbeReply::Empty { incarnation } => [&[0][..], &incarnation.to_le_bytes()].concat(),
+        ProbeReply::Member(ClusterRecord { id, founders }) => {
+            let len = u16::try_from(founders.len()).expect("a cluster has few initial members");
+            let mut body = [&[1][..], &id.0, &len.to_le_bytes()].concat();
+            for (node, incarnation) in founders {
+                body.extend_from_slice(&node.get().to_le_bytes());
+                body.extend_from_slice(&incarnation.to_le_bytes());
+            }
+            body
+        }
+        ProbeReply::Busy => vec![2],
+        ProbeReply::Mismatch => vec![3],
+    }
+}
+
+fn put_optional(body: &mut Vec<u8>, tag: u16, value: &[u8]) {
+    body.extend_from_slice(&tag.to_le_bytes());
+    body.extend_from_slice(&u16::try_from(value.len()).expect("optional fields are short").to_le_bytes());
+    body.extend_from_slice(value);
 }
 
 fn put_start(body: &mut Vec<u8>, start: StartId) {
@@ -414,6 +494,10 @@ const TAG_KNOWN_START: u16 = 1;
 /// The optional field with the purpose of a connection, one byte.
 const TAG_LANE: u16 = 1;
 const LANE_BULK: u8 = 1;
+/// The empty optional field of a node that is behind.
+const TAG_BEHIND: u16 = 2;
+/// The optional field with a bootstrap probe.
+const TAG_PROBE: u16 = 3;
 const MAGIC: &[u8; 8] = b"QUORPEER";
 const HEADER_BYTES: usize = 16;
 const BODY_BYTES_MAX: usize = 1024;
@@ -423,6 +507,7 @@ const WELCOME_BYTES: usize = 42;
 const KIND_HELLO: u8 = 1;
 const KIND_WELCOME: u8 = 2;
 const KIND_REFUSED: u8 = 3;
+const KIND_PROBED: u8 = 4;
 
 #[cfg(test)]
 mod tests {

@@ -14,6 +14,7 @@
 //! Reading order: `frame` (the byte format), `handshake`, `peer` (outgoing connections), `listener` (incoming connections).
 
 mod backoff;
+mod bootstrap;
 mod config;
 mod endpoint;
 mod error;
@@ -25,6 +26,7 @@ mod refusals;
 mod socket;
 mod task;
 
+pub use bootstrap::SharedBootstrap;
 pub use config::TransportConfig;
 pub use endpoint::{Endpoint, Identity, Opener, PeerFault, Shown};
 pub use error::{FrameError, HandshakeError, LinkError, Refusal, RefusalCode, SendError};

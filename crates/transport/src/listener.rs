@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_core::types::NodeId;
+use quorate_core::types::{ClusterId, NodeId};
 use quorate_tls::{Shown as Certificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::endpoint::{Endpoint, Opener, Shown, certificate_ends, check_certificate, check_peer};
-use crate::error::{FrameError, LinkError, Refusal};
+use crate::error::{FrameError, LinkError, Refusal, RefusalCode};
 use crate::frame::{Frame, FrameReader};
 use crate::handshake::{Answer, Hello, Lane, Welcome, read_message};
 use crate::socket;
@@ -322,6 +322,7 @@ where
         shared.end_handshake(number);
         let Greeted { mut stream, certificate, peer, lane } = match greeted {
             Ok(greeted) => greeted,
+            Err(LinkError::Bootstrapping(_)) => return,
             Err(error) => return shared.note_failed_handshake(&error),
         };
         let is_member = (shared.endpoint.is_member)(peer);
@@ -470,7 +471,7 @@ impl ListenerState {
             Err(refusal) => Err((refusal, format!("the caller says that it is {}", hello.from.node))),
         };
         let answer = match &verdict {
-            Ok(welcome) => Answer::Welcome(*welcome),
+            Ok(answer) => answer.clone(),
             Err((refusal, _)) => Answer::Refused(refusal.clone()),
         };
         stream
@@ -479,6 +480,7 @@ impl ListenerState {
             .map_err(|source| LinkError::Io { doing: "answering the handshake", source })?;
         stream.flush().await.map_err(|source| LinkError::Io { doing: "answering the handshake", source })?;
         match verdict {
+            Ok(Answer::Probed(_)) => Err(LinkError::Bootstrapping("answered a probe")),
             Ok(_) => Ok(Greeted { stream, certificate, peer: hello.from.node, lane: hello.lane }),
             Err((refusal, detail)) => {
                 // Shut down the write side first, so that the peer receives the refusal. Closing a socket with unread incoming data causes a TCP
@@ -490,17 +492,28 @@ impl ListenerState {
     }
 
     /// Accepts or refuses the handshake of a connecting node. The `String` in the error holds details for this node's diagnostic log.
-    async fn judge(&self, hello: &Hello) -> Result<Welcome, (Refusal, String)> {
+    async fn judge(&self, hello: &Hello) -> Result<Answer, (Refusal, String)> {
         let identity = self.endpoint.identity_for(hello.from.node);
         let version = hello.judge(&identity, self.endpoint.config.wire_version_max);
         let version = version.map_err(|refusal| {
             let detail = format!("this cluster is {}, the caller's {}", identity.cluster, hello.from.cluster);
             (refusal, detail)
         })?;
-        let shown = Shown { incarnation: hello.from.incarnation, start: hello.start };
+        let bootstrap = &self.endpoint.bootstrap;
+        if let Some(probe) = &hello.probe {
+            return Ok(Answer::Probed(bootstrap.with(|state| state.on_probe(probe))));
+        }
+        if identity.cluster == ClusterId::NIL {
+            bootstrap.with(|state| state.on_called(hello.from.node, hello.from.cluster));
+            let text = format!("{} has an empty data directory and belongs to no cluster yet", identity.node);
+            let refusal = Refusal { code: RefusalCode::NoCluster, text, known_start: None };
+            return Err((refusal, format!("the caller's cluster is {}", hello.from.cluster)));
+        }
+        let shown = Shown { incarnation: hello.from.incarnation, start: hello.start, behind: hello.behind };
         check_peer(&self.endpoint, hello.from.node, shown, Opener::Peer).await?;
-        let shown = Shown { incarnation: identity.incarnation, start: (self.endpoint.start)() };
-        Ok(Welcome { version, node: identity.node, shown })
+        let (start, behind) = ((self.endpoint.start)(), (self.endpoint.is_behind)());
+        let shown = Shown { incarnation: identity.incarnation, start, behind };
+        Ok(Answer::Welcome(Welcome { version, node: identity.node, shown }))
     }
 
     /// Registers a new handshake, and ends the oldest one if there are too many.
@@ -560,7 +573,10 @@ impl ListenerState {
         self.counts.handshakes_failed.fetch_add(1, Ordering::Relaxed);
         let reason = error.to_string();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.is_worth_a_warning(&reason, Instant::now()) {
+        // Founders that learn of their cluster a moment before this node are no cause for a warning.
+        let is_early =
+            matches!(error, LinkError::RefusedHere { refusal, .. } if refusal.code == RefusalCode::NoCluster);
+        if !is_early && state.is_worth_a_warning(&reason, Instant::now()) {
             tracing::warn!(%reason, "a connection on the peer port failed before it was accepted");
         } else {
             tracing::debug!(%reason, "a connection on the peer port failed before it was accepted");

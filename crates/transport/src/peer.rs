@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use quorate_core::types::{NodeId, StartId};
+use quorate_core::bootstrap::ProbeReply;
+use quorate_core::types::{ClusterId, NodeId, StartId};
 use quorate_tls::{Shown as Certificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, lookup_host};
@@ -46,8 +47,6 @@ pub enum LinkEvent {
         /// The most recent `StartId` that the peer claims to have seen from this node.
         known: StartId,
     },
-    /// The peer has refused the connection: it does not know this node as a member, or it has recorded a different data folder for this node.
-    Disowned,
     /// The link has lost its connection. Frames that were queued or on their way may be lost.
     Down {
         /// The peer to which the connection was lost.
@@ -251,20 +250,20 @@ impl Worker {
                         if refusals.on_failed_attempt(&error) {
                             let _ = inbox.send(wrap(LinkEvent::Unreachable { peer: self.shared.peer })).await;
                         }
-                        if let LinkError::Refused(Refusal {
-                            code: RefusalCode::UnknownNode | RefusalCode::OtherIncarnation,
-                            ..
-                        }) = error
+                        if let LinkError::Bootstrapping(_)
+                        | LinkError::Refused(Refusal { code: RefusalCode::NoCluster, .. }) = error
                         {
-                            let _ = inbox.send(wrap(LinkEvent::Disowned)).await;
+                            // The peer is up, and the bootstrap takes several round trips.
+                            tokio::time::sleep(BOOTSTRAP_PAUSE).await;
+                            continue;
                         }
                         // The peer refused the handshake because this node seemed to run on outdated data. `known` is the newest `StartId` that the
                         // peer has seen from this node.
                         //
-                        // Ignore the refusal if this node's current `StartId` has a higher number. That can happen when a suspended peer answers an
-                        // old handshake late.
+                        // Ignore the refusal unless that start is really newer than the current one. A suspended peer may answer an old
+                        // handshake late, and a hostile one may echo the start that it was just shown.
                         if let LinkError::Refused(Refusal { known_start: Some(known), .. }) = error
-                            && known.number >= (self.endpoint.start)().number
+                            && !(self.endpoint.start)().follows(known)
                         {
                             let peer = self.shared.peer;
                             let _ = inbox.send(wrap(LinkEvent::OlderStart { peer, known })).await;
@@ -328,6 +327,9 @@ impl Worker {
     /// One attempt: resolve the address, connect, shake hands.
     async fn connect(&self) -> Result<(Stream, Option<Certificate>, LinkEvent), LinkError> {
         let config = &self.endpoint.config;
+        if self.shared.lane == Lane::Bulk && self.endpoint.bootstrap.cluster().is_none() {
+            return Err(LinkError::Bootstrapping(NO_CLUSTER));
+        }
         let stream = self.open().await?;
         socket::prepare(&stream, config)
             .map_err(|source| LinkError::Io { doing: "setting up the socket", source })?;
@@ -379,13 +381,21 @@ impl Worker {
 
     async fn shake_hands(&self, stream: &mut Stream, start: StartId) -> Result<Welcome, LinkError> {
         let peer = self.shared.peer;
+        // In this order, a node that learns its cluster in between sends neither a cluster nor a probe, and simply tries again.
+        let from = self.endpoint.identity_for(peer);
+        let probe = self.endpoint.bootstrap.with(|state| state.probe());
+        if from.cluster == ClusterId::NIL && probe.is_none() {
+            return Err(LinkError::Bootstrapping(NO_CLUSTER));
+        }
         let hello = Hello {
             version_min: WIRE_VERSION_MIN,
             version_max: self.endpoint.config.wire_version_max,
-            from: self.endpoint.identity_for(peer),
+            from,
             start,
             to: peer,
             lane: self.shared.lane,
+            behind: (self.endpoint.is_behind)(),
+            probe,
         };
         stream
             .write_all(&hello.encode())
@@ -396,9 +406,22 @@ impl Worker {
             let http = matches!(error, LinkError::Handshake(HandshakeError::Http));
             if http { LinkError::ApiPort } else { error }
         })?;
-        let welcome = match answer {
-            Answer::Welcome(welcome) => welcome,
-            Answer::Refused(refusal) => return Err(LinkError::Refused(refusal)),
+        let welcome = match (answer, probe) {
+            (Answer::Welcome(welcome), None) => welcome,
+            (Answer::Refused(refusal), _) => return Err(LinkError::Refused(refusal)),
+            (Answer::Probed(reply), Some(probe)) => {
+                let what = match reply {
+                    ProbeReply::Mismatch => {
+                        "the peer has another cluster token or other initial members: give all nodes the same"
+                    }
+                    ProbeReply::Empty { .. } | ProbeReply::Member(_) | ProbeReply::Busy => NO_CLUSTER,
+                };
+                self.endpoint.bootstrap.with(|state| state.on_reply(peer, &probe, reply));
+                return Err(LinkError::Bootstrapping(what));
+            }
+            (Answer::Welcome(_), Some(_)) | (Answer::Probed(_), None) => {
+                return Err(HandshakeError::Malformed { what: "the answer does not fit the request" }.into());
+            }
         };
         if !(hello.version_min..=hello.version_max).contains(&welcome.version) {
             return Err(HandshakeError::Malformed {
@@ -488,8 +511,13 @@ impl Worker {
         self.shared.unknown_to_peer.store(unknown, Ordering::Relaxed);
         let reason = error.to_string();
         let mut last = self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_early = matches!(
+            error,
+            LinkError::Bootstrapping(NO_CLUSTER)
+                | LinkError::Refused(Refusal { code: RefusalCode::NoCluster, .. })
+        );
         // The bulk link logs failures only at debug level: the message link to the same peer fails too, and logs the warning.
-        if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk {
+        if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk || is_early {
             tracing::debug!(address = %self.shared.address, %reason, "not connected");
         } else {
             tracing::warn!(address = %self.shared.address, %reason, "not connected, trying again");
@@ -540,6 +568,12 @@ async fn write_all(
 
 /// The part of a pause between connection attempts that [`Link::reconnect_now`] does not cut.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+/// The state of a link whose peer is up while the bootstrap is not complete.
+const NO_CLUSTER: &str = "the peer is up; waiting for the bootstrap of the cluster";
+
+/// The pause between two bootstrap probes.
+const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(50);
 
 /// The maximum number of IP addresses to try when connecting to a peer's host name.
 const ADDRESSES_MAX: usize = 8;

@@ -30,7 +30,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (id, peers) = (id.parse()?, (1..).zip(peers.split(',')));
     let builder = Node::builder(format!("counter-data/n{id}")).id(id).cluster("counter").peers(peers);
     let node = builder.start(Counter(0)).await?;
-    node.ready().await?; // waits until a second node runs
+    node.ready().await?; // the first time, waits until all three nodes run
     let key = Bytes::from(UNIX_EPOCH.elapsed()?.as_nanos().to_string()); // a retry with this key is applied once
     let add = Proposal { request_id: Some(RequestId::Key(key)), ..Proposal::new(Json(Add(add.parse()?))) };
     println!("after the addition: {}", node.propose_with(add).await?.reply); // durable on two of three nodes

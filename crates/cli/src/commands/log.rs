@@ -168,5 +168,5 @@ fn data_folder(dir: &Path) -> Result<PathBuf, Failure> {
 /// The file with the identity of a node.
 const IDENTITY: &str = "NODE";
 /// The hint for a node that does not start.
-const REPLACE_HINT: &str = "keep this folder unchanged and replace the node: run `quorate cluster remove ID` against another member, then \
-    `quorate server --join ADDRESS` with an empty folder";
+const REPLACE_HINT: &str =
+    "move this folder aside, and start the node with an empty one: it gets its data from the other members";

@@ -42,7 +42,7 @@ pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
 }
 
 /// The contents of a node's disk.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     /// All written entries, damaged or not.

@@ -34,9 +34,9 @@ fn envelopes() -> Vec<Envelope> {
     ];
     let last = EntryId::new(3, 5);
     let messages = vec![
-        Message::PreVoteRequest { last },
+        Message::PreVoteRequest { last, two_voters: false },
         Message::PreVoteResponse { granted: true },
-        Message::VoteRequest { last, ground: Ground::Leader { round: 6 } },
+        Message::VoteRequest { last, ground: Ground::Leader { round: 6 }, two_voters: false },
         Message::VoteResponse { granted: false, wall_ms: 1_790_000_000_000 },
         Message::AppendRequest { prev: last, entries: entries.clone(), commit: Index(4) },
         Message::AppendRequest { prev: EntryId::ZERO, entries: vec![], commit: Index(0) },

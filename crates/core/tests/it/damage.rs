@@ -119,7 +119,7 @@ fn a_damaged_node_votes_by_the_ids_of_its_log_and_never_stands() {
     assert_eq!(cluster.raft(2).role(), Role::Follower, "not even when it is told to");
     let term = cluster.raft(2).term().0;
     assert_eq!(term, 1);
-    let vote = |last| Message::VoteRequest { last, ground: Ground::Operator };
+    let vote = |last| Message::VoteRequest { last, ground: Ground::Operator, two_voters: false };
     let answer = |cluster: &mut Cluster, last, term| {
         cluster.heal();
         let sent = cluster.ask(1, 2, term, vote(last));

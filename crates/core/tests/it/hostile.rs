@@ -39,8 +39,8 @@ fn a_term_that_no_elections_can_have_reached_is_refused() {
     let last = EntryId::new(1, 10);
     for term in [1 << 41, 1 << 61, 1 << 62] {
         refused(term, &heartbeat(0, 1));
-        refused(term, &Message::VoteRequest { last, ground: Ground::Operator });
-        refused(term, &Message::PreVoteRequest { last });
+        refused(term, &Message::VoteRequest { last, ground: Ground::Operator, two_voters: false });
+        refused(term, &Message::PreVoteRequest { last, two_voters: false });
         refused(term, &Message::PreVoteResponse { granted: false });
         refused(term, &Message::VoteResponse { granted: true, wall_ms: 0 });
         refused(term, &Message::Donation { prev: last, entries: vec![entry(1, 11)] });

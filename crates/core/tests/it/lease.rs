@@ -148,10 +148,10 @@ fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_
         cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
         clock(&mut cluster, 2, ms);
         let last = EntryId::new(1, 2);
-        let answers = cluster.ask(3, 2, 2, Message::PreVoteRequest { last });
+        let answers = cluster.ask(3, 2, 2, Message::PreVoteRequest { last, two_voters: false });
         assert_eq!(answers[0].message, Message::PreVoteResponse { granted: is_free });
         for ground in [Ground::Silence, Ground::Operator] {
-            let answers = cluster.ask(3, 2, 2, Message::VoteRequest { last, ground });
+            let answers = cluster.ask(3, 2, 2, Message::VoteRequest { last, ground, two_voters: false });
             assert_eq!(
                 answers[0].message,
                 Message::VoteResponse { granted: is_free, wall_ms: 0 },
@@ -177,8 +177,12 @@ fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promise
     cluster.restart(2);
     let last = EntryId::new(1, 2);
     let ask = |cluster: &mut Cluster| {
-        let answers =
-            cluster.ask(3, 2, 2, Message::VoteRequest { last, ground: Ground::Leader { round: 99 } });
+        let answers = cluster.ask(
+            3,
+            2,
+            2,
+            Message::VoteRequest { last, ground: Ground::Leader { round: 99 }, two_voters: false },
+        );
         answers[0].message == Message::VoteResponse { granted: true, wall_ms: 0 }
     };
     assert!(!ask(&mut cluster), "it does not even know the time");
@@ -238,7 +242,12 @@ fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
     assert_eq!(cluster.leaders(), [1]);
     let last = EntryId::new(1, 2);
     let ground = Ground::Leader { round };
-    let answers = cluster.ask(2, 3, cluster.raft(3).term().0 + 1, Message::VoteRequest { last, ground });
+    let answers = cluster.ask(
+        2,
+        3,
+        cluster.raft(3).term().0 + 1,
+        Message::VoteRequest { last, ground, two_voters: false },
+    );
     assert_eq!(answers[0].message, Message::VoteResponse { granted: false, wall_ms: 0 });
 }
 

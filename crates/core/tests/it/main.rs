@@ -1,5 +1,6 @@
 //! Tests of the protocol through its interface: inputs and outputs.
 
+mod bootstrap;
 mod chance;
 mod cluster;
 mod codec;
@@ -16,6 +17,7 @@ mod members;
 mod older_copies;
 mod properties;
 mod quorum_exhaustive;
+mod rejoin;
 mod thesis;
 mod thesis_later;
 mod transfer;

@@ -290,15 +290,17 @@ fn s4_the_address_of_a_founding_member_is_refused_until_that_member_is_removed()
     assert_eq!(change(&mut cluster, 1, add()), done(Some(4)));
 }
 
-/// A voter that has lost its disk must not join again under its old id. It would vote without the entries that it had acknowledged. Known bug Q31.
+/// A voter that has lost its disk repeats its request to join. That changes nothing, unless it names another address.
 #[test]
-fn s4_a_voter_cannot_be_added_again() {
+fn s4_a_voter_is_added_again_only_at_its_address() {
     let mut cluster = led_by_one(3);
     cluster.join(4);
     assert_eq!(change(&mut cluster, 1, add(4)), done(Some(4)));
     cluster.tick(12);
     assert_eq!(voters(&cluster, 1), [1, 2, 3, 4]);
-    assert_eq!(change(&mut cluster, 1, add(4)), refused(ClusterRefusal::AlreadyMember(id(4))));
+    assert_eq!(change(&mut cluster, 1, add(4)), done(Some(4)));
+    let moved = Change::Add { node: Some(id(4)), address: "other:1".into(), voter: true, replaces: None };
+    assert_eq!(change(&mut cluster, 1, moved), refused(ClusterRefusal::AlreadyMember(id(4))));
 }
 
 /// A change whose voters would have no quorum is refused, because it could be neither completed nor undone.
@@ -362,7 +364,8 @@ fn s4_a_node_that_knows_of_no_members_votes() {
     let mut cluster = Cluster::new(3);
     cluster.join(4);
     let last = EntryId::new(0, 1);
-    let sent = cluster.ask(1, 4, 1, Message::VoteRequest { last, ground: Ground::Silence });
+    let sent =
+        cluster.ask(1, 4, 1, Message::VoteRequest { last, ground: Ground::Silence, two_voters: false });
     assert_eq!(sent.len(), 1);
     assert_eq!(sent[0].message, Message::VoteResponse { granted: true, wall_ms: 0 });
     cluster.tick(50);

@@ -35,8 +35,8 @@ fn s3_3_a_request_of_an_older_term_is_refused_with_the_newer_one_and_changes_not
     cluster.elect(2);
     let before = cluster.raft(3).status();
     for message in [
-        Message::VoteRequest { last: EntryId::new(1, 99), ground: Ground::Operator },
-        Message::PreVoteRequest { last: EntryId::new(1, 99) },
+        Message::VoteRequest { last: EntryId::new(1, 99), ground: Ground::Operator, two_voters: false },
+        Message::PreVoteRequest { last: EntryId::new(1, 99), two_voters: false },
         Message::AppendRequest { prev: EntryId::new(0, 1), entries: vec![entry(1, 2)], commit: Index(2) },
         heartbeat(9, 1),
     ] {
@@ -125,7 +125,7 @@ fn s3_4_a_candidate_raises_its_term_votes_for_itself_and_asks_all_voters() {
     let requests = cluster.sent();
     assert_eq!(requests.iter().map(|envelope| envelope.to).collect::<Vec<_>>(), [id(2), id(3)]);
     assert!(requests.iter().all(|envelope| envelope.message
-        == Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Operator }));
+        == Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Operator, two_voters: false }));
 }
 
 #[test]
@@ -133,7 +133,12 @@ fn s3_4_a_vote_is_given_to_the_first_candidate_of_a_term_only_also_after_a_resta
     let mut cluster = Cluster::new(3);
     let last = EntryId::new(0, 1);
     let granted = |cluster: &mut Cluster, candidate: u64, term: u64| {
-        let answers = cluster.ask(candidate, 3, term, Message::VoteRequest { last, ground: Ground::Silence });
+        let answers = cluster.ask(
+            candidate,
+            3,
+            term,
+            Message::VoteRequest { last, ground: Ground::Silence, two_voters: false },
+        );
         matches!(answers[0].message, Message::VoteResponse { granted: true, wall_ms: 0 })
     };
     assert!(granted(&mut cluster, 1, 1));
@@ -343,9 +348,9 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
             let mut cluster = Cluster::of_terms(&[&[], &[1, 1, 3], &[]]);
             let last = EntryId::new(term, index);
             let request = if pre_vote {
-                Message::PreVoteRequest { last }
+                Message::PreVoteRequest { last, two_voters: false }
             } else {
-                Message::VoteRequest { last, ground: Ground::Silence }
+                Message::VoteRequest { last, ground: Ground::Silence, two_voters: false }
             };
             let answers = cluster.ask(1, 2, 9, request);
             let expected = if pre_vote {
@@ -453,7 +458,11 @@ fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
     let mut cluster = Cluster::new(3);
     cluster.slow_disks = [id(3)].into();
     let last = EntryId::new(0, 1);
-    assert!(cluster.ask(1, 3, 1, Message::VoteRequest { last, ground: Ground::Silence }).is_empty());
+    assert!(
+        cluster
+            .ask(1, 3, 1, Message::VoteRequest { last, ground: Ground::Silence, two_voters: false })
+            .is_empty()
+    );
     cluster.persist(3, 1);
     assert_eq!(cluster.sent()[0].message, Message::VoteResponse { granted: true, wall_ms: 0 });
 
@@ -473,12 +482,22 @@ fn s3_8_a_refusal_and_a_heartbeats_answer_do_not_wait() {
     cluster.slow_disks = [id(3)].into();
     assert!(
         cluster
-            .ask(1, 3, 1, Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence })
+            .ask(
+                1,
+                3,
+                1,
+                Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence, two_voters: false }
+            )
             .is_empty()
     );
     assert_eq!(
         cluster
-            .ask(2, 3, 1, Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence })
+            .ask(
+                2,
+                3,
+                1,
+                Message::VoteRequest { last: EntryId::new(0, 1), ground: Ground::Silence, two_voters: false }
+            )
             .len(),
         1
     );

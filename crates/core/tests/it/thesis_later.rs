@@ -87,9 +87,10 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     cluster.elect(1);
     for receiver in [1, 3] {
         let last = EntryId::new(1, 2);
-        for message in
-            [Message::PreVoteRequest { last }, Message::VoteRequest { last, ground: Ground::Silence }]
-        {
+        for message in [
+            Message::PreVoteRequest { last, two_voters: false },
+            Message::VoteRequest { last, ground: Ground::Silence, two_voters: false },
+        ] {
             let answers = cluster.ask(2, receiver, 2, message);
             assert!(matches!(
                 answers[0].message,
@@ -102,7 +103,8 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     // After one election timeout without a message from the leader, node 3 grants votes again.
     cluster.step(3, Input::Tick { elapsed: 10, wall_ms: 0 });
     let last = EntryId::new(1, 2);
-    let answers = cluster.ask(2, 3, 2, Message::VoteRequest { last, ground: Ground::Silence });
+    let answers =
+        cluster.ask(2, 3, 2, Message::VoteRequest { last, ground: Ground::Silence, two_voters: false });
     assert_eq!(
         (answers[0].term, answers[0].message.clone()),
         (Term(2), Message::VoteResponse { granted: true, wall_ms: 0 })
@@ -234,13 +236,14 @@ fn s9_6_a_node_that_is_cut_off_raises_no_term_and_disturbs_nobody_when_it_comes_
 fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
     let mut cluster = Cluster::new(3);
     let before = cluster.raft(3).status();
-    let answers = cluster.ask(1, 3, 5, Message::PreVoteRequest { last: EntryId::new(0, 1) });
+    let answers =
+        cluster.ask(1, 3, 5, Message::PreVoteRequest { last: EntryId::new(0, 1), two_voters: false });
     assert_eq!(
         (answers[0].term, answers[0].message.clone()),
         (Term(5), Message::PreVoteResponse { granted: true })
     );
     assert_eq!(cluster.raft(3).status(), before);
-    let again = cluster.ask(2, 3, 5, Message::PreVoteRequest { last: EntryId::new(0, 1) });
+    let again = cluster.ask(2, 3, 5, Message::PreVoteRequest { last: EntryId::new(0, 1), two_voters: false });
     assert_eq!(
         again[0].message,
         Message::PreVoteResponse { granted: true },

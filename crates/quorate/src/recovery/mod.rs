@@ -23,7 +23,7 @@ use quorate_log::{Founding, GivenUp, LogError, RealDisk, Wanted, found, owner_of
 use crate::config::Config;
 use crate::error::StartError;
 use crate::known_peers::random_u128;
-use crate::start::cluster_id;
+use crate::start::token_hash;
 
 pub use restore::restore;
 pub use survey::{Found, Survey, Survivor};
@@ -199,7 +199,7 @@ fn alone(node: NodeId, before: &Membership, id_highest: u64) -> Membership {
 /// The id and the token of a new cluster.
 fn new_cluster(founder: NodeId) -> Result<GivenUp, StartError> {
     let token = format!("recovered-{:032x}", random_u128()?);
-    Ok(GivenUp { cluster: cluster_id(&token, &[founder].into()), founder, token })
+    Ok(GivenUp { cluster: ClusterId::new(token_hash(&token), random_u128()?), founder, token })
 }
 
 /// The temporary name of the new folder. It is on the same file system, so that the final rename is atomic.

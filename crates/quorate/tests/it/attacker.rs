@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use quorate_core::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::level::Level;
 use quorate_core::membership::Change;
@@ -23,7 +24,7 @@ use quorate_replica::input::Ticket;
 use quorate_replica::peer_codec;
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
-use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, TransportConfig};
+use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -144,12 +145,12 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
     let entries = if yes { vec![entry.clone(), entry] } else { Vec::new() };
     let index = Index(number);
     match chance.below(14) {
-        0 => Message::PreVoteRequest { last },
+        0 => Message::PreVoteRequest { last, two_voters: false },
         1 => Message::PreVoteResponse { granted: yes },
         2 => {
             let grounds = [Ground::Silence, Ground::Operator, Ground::Leader { round: number >> 2 }];
             let ground = grounds[usize::try_from(chance.below(3)).expect("it is small")];
-            Message::VoteRequest { last, ground }
+            Message::VoteRequest { last, ground, two_voters: false }
         }
         3 => Message::VoteResponse { granted: yes, wall_ms: number },
         4 => Message::Donation { prev: last, entries },
@@ -273,6 +274,10 @@ impl Hostile {
         let config = TransportConfig { backoff_first_ms: 1, backoff_max_ms: 1, ..TransportConfig::default() };
         let endpoint = Arc::new(Endpoint {
             identity,
+            bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(
+                identity.cluster,
+            )))),
+            is_behind: Arc::new(|| false),
             incarnation_for: Arc::new(shown),
             config,
             tls: None,

@@ -49,6 +49,10 @@ async fn a_node_whose_state_differs_from_that_of_a_quorum_stops_and_says_so() {
     assert_eq!((*index, peers.as_slice()), (64, &[1, 2][..]), "{cause}");
     bounded(sound[1].propose("the others go on".into())).await.expect("two of three nodes are a quorum");
     assert_eq!(bounded(sound[0].read(|words| words.0.len())).await, Ok(101));
+    // A supervisor restarts the node. It must not serve its state again, but it may start over.
+    assert!(matches!(cluster.try_start(3).await, Err(StartError::Data { source: LogError::Diverged, .. })));
+    std::fs::remove_dir_all(cluster.folder(3)).expect("the folder is free");
+    assert_eq!(bounded(cluster.start(3).await.read(|words| words.0.len())).await, Ok(101));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +68,7 @@ async fn a_panic_in_a_read_is_the_callers_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_belongs_to_one_process_one_node_and_one_cluster() {
     let mut cluster = Cluster::new(1);
-    let node = cluster.start(1).await;
+    let node = cluster.start_all().await.remove(0);
     let check = async |id: u64, token: &str| {
         let builder = Node::builder(cluster.folder(1)).id(id).cluster(token).peers([(id, "127.0.0.1:0")]);
         match builder.start(Words::default()).await {
@@ -75,26 +79,7 @@ async fn a_folder_belongs_to_one_process_one_node_and_one_cluster() {
     };
     assert!(matches!(check(1, "tests").await, LogError::InUse));
     bounded(node.stop()).await;
-    assert!(matches!(check(1, "others").await, LogError::OtherCluster { .. }));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_node_under_a_known_id_is_refused_by_name() {
-    let mut cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all().await;
-    bounded(nodes[0].propose("kept".into())).await.expect("a quorum is there");
-    all_met(&nodes).await;
-    bounded(nodes.pop().expect("three nodes").stop()).await;
-    std::fs::remove_dir_all(cluster.folder(3)).expect("the folder is free");
-    let wiped = cluster.start(3).await;
-    let refused = |status: &quorate::NodeStatus| {
-        status
-            .peers
-            .iter()
-            .any(|peer| peer.last_error.contains("incarnation") || peer.last_error.contains("store"))
-    };
-    let status = bounded(wiped.wait(refused)).await.expect("the node runs");
-    assert_eq!(status.leader, 0, "it takes no part: it has forgotten whom it voted for");
+    assert!(matches!(check(1, "others").await, LogError::OtherToken { .. }));
 }
 
 /// Regression test: two of three nodes were started with empty folders, one after the other. They elected a leader and served an empty state, without

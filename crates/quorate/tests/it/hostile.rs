@@ -99,7 +99,7 @@ async fn what_peers_send_is_decoded_beside_the_loop() {
     let builder = Node::builder(dir.path()).id(77).cluster("threads");
     let node = builder.peers([(77, "127.0.0.1:0")]).start(Words::default()).await.expect("it starts");
     bounded(node.ready()).await.expect("it runs");
-    let (cluster, group) = (node.cluster_id(), GroupId::default());
+    let (cluster, group) = (node.cluster_id().unwrap(), GroupId::default());
     let identity = quorate_transport::Identity { cluster, group, node: NodeId::new(78), incarnation: 7 };
     let hostile = Hostile::showing(&[(77, node.status().peer_address)], identity, |_| 7);
     let before = processor_ticks("self", "n77 loop");
@@ -124,7 +124,7 @@ async fn a_node_joins_although_somebody_has_used_its_id() {
     let mut cluster = Cluster::new(3);
     let nodes = cluster.start_all().await;
     let identity = quorate_transport::Identity {
-        cluster: nodes[0].cluster_id(),
+        cluster: nodes[0].cluster_id().unwrap(),
         group: GroupId::default(),
         node: NodeId::new(4),
         incarnation: 7,
@@ -148,7 +148,7 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
     let mut cluster = Cluster::new(3);
     let nodes = cluster.start_all().await;
     let identity = |id| quorate_transport::Identity {
-        cluster: nodes[0].cluster_id(),
+        cluster: nodes[0].cluster_id().unwrap(),
         group: GroupId::default(),
         node: NodeId::new(id),
         incarnation: 7,

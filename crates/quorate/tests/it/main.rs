@@ -2,6 +2,7 @@
 
 mod attacker;
 mod backups;
+mod bootstrap;
 mod cluster;
 mod damage;
 mod failures;

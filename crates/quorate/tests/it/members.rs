@@ -17,7 +17,7 @@ pub(crate) async fn join(
     let socket = cluster.socket();
     let address = socket.local_addr().expect("it is bound").to_string();
     let id = bounded(nodes[0].add_member(&address, None, voter, replaces)).await.expect("it is added");
-    start_joined(cluster, nodes[0].cluster_id(), id, Some(socket), &address).await
+    start_joined(cluster, nodes[0].cluster_id().expect("the cluster runs"), id, Some(socket), &address).await
 }
 
 async fn start_joined(
@@ -65,7 +65,7 @@ async fn a_node_joins_a_running_cluster_and_finds_the_others_by_itself() {
     let address = fourth.status().peer_address;
     bounded(fourth.stop()).await;
     drop(fourth);
-    let fourth = start_joined(&cluster, nodes[0].cluster_id(), 4, None, &address).await;
+    let fourth = start_joined(&cluster, nodes[0].cluster_id().unwrap(), 4, None, &address).await;
     settled(&fourth, 4, true).await;
     assert_eq!(bounded(fourth.propose("again".into())).await, Ok(22));
     nodes.push(fourth);

@@ -62,11 +62,12 @@ async fn check_all(node: &Node<Words>) {
 async fn catches_up(running: bool) {
     let (mut cluster, first, [_, two, three]) = restored(running).await;
     let second = cluster.start(two).await;
-    let whole = |status: &quorate::NodeStatus| !status.behind && status.applied_index > 20;
-    bounded(second.wait(whole)).await.expect("the node runs");
-    check_all(&second).await;
-    drop(bounded(first.stop()).await);
+    bounded(second.wait(|status| status.behind)).await.expect("the node runs");
+    // The node rejoins only through an entry that the other two commit.
     let third = cluster.start(three).await;
+    bounded(second.wait(|status| !status.behind)).await.expect("the node runs");
+    drop(bounded(first.stop()).await);
+    check_all(&second).await;
     check_all(&third).await;
 }
 

@@ -179,7 +179,10 @@ async fn join_until_stopped<S: StateMachine>(
     let address = socket.local_addr().expect("it is bound").to_string();
     let id = bounded(leader.add_member(&address, None, false, None)).await.expect("it is added");
     socket.set_nonblocking(true).expect("a socket that does not block");
-    let builder = Node::builder(cluster.folder(id)).id(id).joins(leader.cluster_id()).listen_on(socket);
+    let builder = Node::builder(cluster.folder(id))
+        .id(id)
+        .joins(leader.cluster_id().expect("the cluster runs"))
+        .listen_on(socket);
     let joined = builder.config(cluster.config.clone()).start(machine).await.expect("its folder is empty");
     (id, bounded(joined.stopped()).await.to_string())
 }

@@ -125,3 +125,15 @@ fn a_node_that_is_behind_is_compared_when_it_gets_there() {
     apply_commands(&mut solo, 3, 1_000, STATE_MARK_EVERY);
     assert_eq!(solo.diverged, [(Index(192), vec![NodeId::new(2), NodeId::new(3)], true)]);
 }
+
+/// A peer that was down has missed this node's hashes. Without an answer it would serve its wrong state until the next mark.
+#[test]
+fn a_peer_with_another_hash_is_told_so_once() {
+    let (mut solo, marks) = leader_with_two_marks(3);
+    solo.turn(vec![heard(2, 64, marks[0].hash)]);
+    assert!(sent_marks(&mut solo).is_empty());
+    for expected in [vec![marks[1]], Vec::new()] {
+        solo.turn(vec![heard(2, 128, marks[1].hash + 1)]);
+        assert_eq!(sent_marks(&mut solo).concat(), expected);
+    }
+}

@@ -126,7 +126,11 @@ fn a_leader_that_hands_over_answers_with_who_leads_then() {
     let is_word = |(_, message): &&(NodeId, PeerMessage)| matches!(message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::TimeoutNow { .. }));
     assert_eq!(solo.sent.iter().filter(is_word).count(), 1);
     let last = EntryId::new(1, 2);
-    solo.turn(vec![raft(PEER, 2, Message::VoteRequest { last, ground: Ground::Operator })]);
+    solo.turn(vec![raft(
+        PEER,
+        2,
+        Message::VoteRequest { last, ground: Ground::Operator, two_voters: false },
+    )]);
     assert_eq!(solo.cluster_answers, [], "nobody leads yet");
     solo.turn(vec![raft(PEER, 2, heartbeat(1, 1))]);
     assert_eq!(solo.cluster_answers, [(Ticket(1), Ok(Some(PEER)))]);

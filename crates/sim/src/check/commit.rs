@@ -145,8 +145,15 @@ impl Commits {
         }
     }
 
-    /// All nodes must agree on the committed entries, and a quorum of disks must hold them.
-    pub(super) fn on_turn(&mut self, seen: Seen, logs: &Logs, members: &Members) -> Result<(), Violation> {
+    /// All nodes must agree on the committed entries, and a quorum of disks must hold them. `counts` is false for a node whose current disk
+    /// must not be counted.
+    pub(super) fn on_turn(
+        &mut self,
+        seen: Seen,
+        logs: &Logs,
+        members: &Members,
+        counts: impl Fn(NodeId) -> bool,
+    ) -> Result<(), Violation> {
         let bound = if seen.paused { last_index(logs.written(seen.node)) } else { seen.commit };
         let seen = Seen { commit: seen.commit.min(bound), ..seen };
         let before = self.seen.insert(seen.node, seen);
@@ -188,7 +195,9 @@ impl Commits {
                 format!("{} leads {} and committed {newest}", seen.node, seen.term),
             ));
         }
-        check_quorum(seen, newest, logs, members)
+        check_quorum(seen, newest, members, |node| {
+            logs.held_before_wipe(node, newest) || counts(node) && logs.held(node, newest)
+        })
     }
 
     /// Leader completeness: the new leader's log holds all entries committed in earlier terms. By log matching it is enough to check
@@ -206,8 +215,12 @@ impl Commits {
 }
 
 /// Checks that a newly committed entry, and so every earlier entry, is durable on a quorum of the current membership.
-fn check_quorum(seen: Seen, id: EntryId, logs: &Logs, members: &Members) -> Result<(), Violation> {
-    let holds = |node: NodeId| logs.held(node, id);
+fn check_quorum(
+    seen: Seen,
+    id: EntryId,
+    members: &Members,
+    holds: impl Fn(NodeId) -> bool + Copy,
+) -> Result<(), Violation> {
     let in_force = || members.in_force(seen.node);
     if in_force().any(|membership| is_quorum(membership, holds)) {
         return Ok(());

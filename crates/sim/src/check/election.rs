@@ -1,7 +1,7 @@
 //! Checks election safety: each term has at most one leader during the whole run (thesis 3.4, figure 3.2). Also checks that a node votes for at most
 //! one candidate in each term, even if the node crashes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::types::{NodeId, Term};
 
@@ -14,6 +14,8 @@ pub struct Elections {
     /// A cache of the last leader and term that were seen. It saves most map look-ups.
     seen_last: Option<(NodeId, Term)>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
+    /// The votes (voter, term, candidate) that were on wiped disks.
+    forgotten: BTreeSet<(NodeId, Term, NodeId)>,
 }
 
 impl Elections {
@@ -43,6 +45,13 @@ impl Elections {
         }
     }
 
+    /// Allows a wiped node to vote again in the terms in which it has voted. Each term must still have one leader at most.
+    pub(super) fn on_wipe(&mut self, node: NodeId) {
+        let own = self.votes.iter().filter(|((voter, _), _)| *voter == node);
+        self.forgotten.extend(own.map(|((voter, term), candidate)| (*voter, *term, *candidate)));
+        self.votes.retain(|(voter, _), _| *voter != node);
+    }
+
     /// Whether `node` is known to lead `term`.
     pub(super) fn has_won(&self, node: NodeId, term: Term) -> bool {
         self.leaders.get(&term) == Some(&node)
@@ -51,6 +60,7 @@ impl Elections {
     /// Whether `voter` is known to have voted for `candidate` in `term`.
     pub(super) fn voted(&self, voter: NodeId, term: Term, candidate: NodeId) -> bool {
         self.votes.get(&(voter, term)) == Some(&candidate)
+            || self.forgotten.contains(&(voter, term, candidate))
     }
 
     /// How many leaders there were.

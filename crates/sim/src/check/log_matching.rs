@@ -25,8 +25,8 @@ pub struct Logs {
     known: Known,
     shadows: ByNode<Shadow>,
     /// The entries that were durable on each node before its disk was wiped. They still count towards commit quorums. That is
-    /// safe because peers refuse a wiped node, so it cannot help to elect a leader that lacks them.
-    before_wipe: ByNode<Vec<EntryId>>,
+    /// safe because the node does not vote until it has rejoined.
+    before_wipe: ByNode<Vec<Vec<EntryId>>>,
     /// The durable data of each node before an older copy replaced its disk. The lost entries still count towards commit quorums.
     /// That is safe because the node does not vote until it holds them again.
     before_copy: ByNode<Lost>,
@@ -134,11 +134,18 @@ impl Logs {
         self.shadows.get(&node).and_then(|shadow| shadow.damage.as_ref())
     }
 
-    /// Records that a node's disk was wiped, so its next start need not recover any entry.
-    pub(super) fn on_wipe(&mut self, node: NodeId) {
-        if let Some(shadow) = self.shadows.remove(&node) {
-            self.before_wipe.insert(node, shadow.durable);
-        }
+    /// Records that a node's disk was wiped, so its next start need not recover any entry. Returns whether the node had a log.
+    pub(super) fn on_wipe(&mut self, node: NodeId) -> bool {
+        let shadow = self.shadows.remove(&node);
+        let has_run = shadow.is_some();
+        let lost = self.before_copy.remove(&node).map(|lost| lost.log);
+        self.before_wipe.of(node).extend(shadow.map(|shadow| shadow.durable).into_iter().chain(lost));
+        has_run
+    }
+
+    /// Whether the entry `id` was durable on a disk of `node` that was wiped.
+    pub(super) fn held_before_wipe(&self, node: NodeId, id: EntryId) -> bool {
+        self.before_wipe.get(&node).into_iter().flatten().any(|log| log.get(position(id.index)) == Some(&id))
     }
 
     /// Two processes can run with the id `node`, and each has its own recorded log. This call switches from one process to the other.
@@ -234,11 +241,10 @@ impl Logs {
         Err(Violation::safety("a node is behind until it holds all again that it promised to keep", what))
     }
 
-    /// Whether the entry `id` is durable on `node`, or was durable before the node's disk was wiped or replaced by an older copy.
+    /// Whether the entry `id` is durable on `node`, or was durable before the node's disk was replaced by an older copy.
     pub(super) fn held(&self, node: NodeId, id: EntryId) -> bool {
         let stands = |log: &[EntryId]| log.get(position(id.index)) == Some(&id);
         stands(self.durable(node))
-            || self.before_wipe.get(&node).is_some_and(|log| stands(log))
             || self.is_older_copy(node) && self.promised(node).any(|(log, _)| stands(log))
     }
 

@@ -91,6 +91,13 @@ impl Members {
         in_turn.iter().chain(newest).map(AsRef::as_ref)
     }
 
+    /// Whether any membership of the run had `node` as one of exactly two voters.
+    pub(super) fn had_two_voters(&self, node: NodeId) -> bool {
+        self.known
+            .values()
+            .any(|members| members.voters.len() == 2 && !members.is_joint() && members.is_voter(node))
+    }
+
     /// Checks that a quorum voted for the new leader `node`. The quorum may be from any membership that the leader used during the current turn.
     pub(super) fn check_election(
         &self,

@@ -20,6 +20,7 @@ pub mod linearizable;
 pub mod log_matching;
 pub mod log_time;
 pub mod members;
+mod rejoin;
 pub(crate) mod replay;
 mod rounds;
 pub(crate) mod versions;
@@ -32,7 +33,7 @@ use quorate_core::message::{Envelope, Message};
 use quorate_core::ready::Write;
 use quorate_core::snapshot::SnapshotMeta;
 use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Index, NodeId, Term, WriteNumber};
+use quorate_core::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 
 use self::acknowledged::Acknowledged;
 use self::applied::Applied;
@@ -46,6 +47,7 @@ use self::linearizable::witness::Witness;
 use self::log_matching::{Logs, position};
 use self::log_time::LogTime;
 use self::members::Members;
+use self::rejoin::Rejoins;
 use self::replay::Replay;
 use self::rounds::Rounds;
 use self::versions::Versions;
@@ -71,8 +73,7 @@ pub struct Checks {
     pub(crate) jobs: Jobs,
     /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did not conflict with data that the voter had lost.
     fair_votes: BTreeSet<(NodeId, Term, NodeId)>,
-    /// The nodes whose disks were wiped. Peers refuse their messages, so their votes are not checked.
-    wiped: BTreeSet<NodeId>,
+    rejoins: Rejoins,
     /// The check that each read sees all writes acknowledged before it began.
     pub linearizable: Witness,
 }
@@ -92,16 +93,41 @@ impl Checks {
         }
         self.members.on_start(node, &compacted, log);
         self.logs.on_start(node, stored, compacted, log)?;
+        if !stored.hard_state.behind {
+            self.rejoins.on_full_member(node, None)?;
+        }
         self.commits.on_start(node);
         self.applied.on_start(node);
         self.rounds.on_start(node);
         Ok(())
     }
 
-    /// A node lost all that it stored: it starts like a new node. From now on it must be refused by all others.
+    /// Checks that an initial member starts in the same cluster as the others. `is_new`: the cluster replaces an earlier one.
+    ///
+    /// # Errors
+    /// When another initial member's disk names another cluster.
+    pub fn on_cluster(&mut self, node: NodeId, cluster: ClusterId, is_new: bool) -> Result<(), Violation> {
+        self.rejoins.on_cluster(node, cluster, is_new)
+    }
+
+    /// A node lost all that it stored. What it promised before still counts, but it cannot be held to it.
     pub fn on_wipe(&mut self, node: NodeId) {
-        self.logs.on_wipe(node);
-        self.wiped.insert(node);
+        let has_run = self.logs.on_wipe(node);
+        self.rejoins.on_wipe(node, has_run);
+        self.elections.on_wipe(node);
+    }
+
+    /// Checks a write in which a node clears its flag `behind`.
+    fn check_rejoin(&mut self, node: NodeId) -> Result<(), Violation> {
+        let durable = self.logs.durable(node);
+        let is_settled =
+            |id: &&EntryId| self.has_two_voters(node) || self.commits.entry(id.index) == Some(**id);
+        let settled = durable.iter().rev().find(is_settled).copied();
+        self.rejoins.on_full_member(node, settled)
+    }
+
+    fn has_two_voters(&self, node: NodeId) -> bool {
+        self.members.in_force(node).any(|members| members.voters.len() == 2 && !members.is_joint())
     }
 
     /// An older copy of a node's disk is put back while the node is down.
@@ -212,6 +238,12 @@ impl Checks {
         if let Some(write) = write {
             self.time.on_write(seen, &write.entries, self.members.in_force(seen.node))?;
             self.logs.on_write(seen.node, write, install)?;
+            if let Some(last) = write.entries.last() {
+                self.rejoins.on_written(last.id);
+            }
+            if self.rejoins.is_wiped(seen.node) && write.hard_state.is_some_and(|state| !state.behind) {
+                self.check_rejoin(seen.node)?;
+            }
         }
         if seen.leads && self.logs.damage(seen.node).is_some() {
             let what =
@@ -219,13 +251,12 @@ impl Checks {
             return Err(Violation::safety("a leader has all bytes of its log", what));
         }
         let new_leader = seen.leads && self.elections.on_leader(seen.node, seen.term)?;
-        self.commits.on_turn(seen, &self.logs, &self.members)?;
+        let counts = |node| !self.rejoins.is_wiped(node);
+        self.commits.on_turn(seen, &self.logs, &self.members, counts)?;
         if new_leader {
             self.commits.on_new_leader(seen, self.logs.written(seen.node))?;
-            if !self.wiped.contains(&seen.node) {
-                let voted = |voter| self.elections.voted(voter, seen.term, seen.node);
-                self.members.check_election(seen.node, seen.term, voted)?;
-            }
+            let voted = |voter| self.elections.voted(voter, seen.term, seen.node);
+            self.members.check_election(seen.node, seen.term, voted)?;
         }
         Ok(())
     }
@@ -282,7 +313,6 @@ impl Checks {
     pub fn on_durable(&mut self, node: NodeId, number: WriteNumber) -> Result<(), Violation> {
         let hard_state = self.logs.on_durable(node, number)?;
         match hard_state.vote {
-            Some(_) if self.wiped.contains(&node) => Ok(()),
             // The rule "one vote in a term" has two exceptions for a node on an older copy of its disk. While the node knows that it has lost data,
             // it may store a vote, which it never sends. It may also vote for the node that has already won the term.
             Some(vote)
@@ -309,14 +339,17 @@ impl Checks {
     /// When the message promises data that is not durable, or gives a second vote in one term.
     pub fn on_sent(&mut self, envelope: &Envelope) -> Result<(), Violation> {
         self.logs.on_sent(envelope)?;
-        if self.wiped.contains(&envelope.from) {
-            return Ok(());
-        }
         let candidate = if let Message::VoteRequest { .. } = envelope.message {
             Some(envelope.from)
         } else {
             matches!(envelope.message, Message::VoteResponse { granted: true, .. }).then_some(envelope.to)
         };
+        // With two voters a wiped node may vote for the other. The candidate may have crashed since it asked, so any such membership of the run will do.
+        let is_allowed = |candidate| candidate != envelope.from && self.members.had_two_voters(candidate);
+        if self.rejoins.is_wiped(envelope.from) && candidate.is_some_and(|candidate| !is_allowed(candidate)) {
+            let what = format!("{} sent {:?} of {}", envelope.from, envelope.message, envelope.term);
+            return Err(Violation::safety("a wiped node does not vote before it has rejoined", what));
+        }
         // Skip a vote that was safe when the node decided on it. A second check could raise a false alarm: while the vote waited for its fsync,
         // another process with the same node id may have stored newer data. The voter would then wrongly look outdated.
         let is_forgotten = |candidate| {

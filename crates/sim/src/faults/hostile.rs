@@ -35,7 +35,7 @@ pub(crate) fn speak(
     rng: &mut Rng,
 ) -> bool {
     let from = *scene.hostile.get_or_insert(anyone);
-    let Some((life, incarnation)) = members.get(&from).and_then(Member::shown) else { return false };
+    let Some((life, cluster)) = members.get(&from).and_then(Member::shown) else { return false };
     let others: Vec<NodeId> = scene.nodes.iter().copied().filter(|node| *node != from).collect();
     for to in &others {
         let Some(status) = members.get(to).and_then(Member::status) else { continue };
@@ -50,7 +50,7 @@ pub(crate) fn speak(
                 peer_codec::encode(&lie(rng, from, &status))
             };
             let at_us = scene.now_us + rng.below(1_000);
-            scene.at(at_us, Event::Arrive { from: life, to: *to, kind, body, sent_us: at_us, incarnation });
+            scene.at(at_us, Event::Arrive { from: life, to: *to, kind, body, sent_us: at_us, cluster });
         }
     }
     !others.is_empty()
@@ -67,7 +67,8 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status) -> PeerMessage {
         4 => raft(from, status, (1 << 61) + 1 + rng.below(1 << 61), any(rng, last)),
         // This request only raises the receiver's term: the candidate claims an empty log, so it cannot win.
         5 => {
-            let request = Message::VoteRequest { last: EntryId::ZERO, ground: Ground::Operator };
+            let request =
+                Message::VoteRequest { last: EntryId::ZERO, ground: Ground::Operator, two_voters: false };
             raft(from, status, status.term.0 + 1 + rng.below(1 << 30), request)
         }
         6 => raft(from, status, status.term.0, Message::AppendResponse { matched: Index(1 << 61) }),
@@ -139,8 +140,8 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
             seal: 0,
             loss: None,
         },
-        1 => Message::VoteRequest { last, ground: Ground::Silence },
-        2 => Message::PreVoteRequest { last },
+        1 => Message::VoteRequest { last, ground: Ground::Silence, two_voters: false },
+        2 => Message::PreVoteRequest { last, two_voters: false },
         3 => Message::PreVoteResponse { granted: false },
         4 => Message::VoteResponse { granted: true, wall_ms: 0 },
         5 => Message::SnapshotOffer { last },

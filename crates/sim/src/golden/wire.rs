@@ -155,12 +155,12 @@ pub fn describe(envelope: &Envelope) -> String {
 /// Formats the fields of a message as text. `entries_in_words` formats its entries.
 pub fn details(message: &Message, entries_in_words: impl Fn(&[Entry]) -> String) -> String {
     match message {
-        Message::VoteRequest { last, ground: Ground::Operator | Ground::Leader { .. } } => {
+        Message::VoteRequest { last, ground: Ground::Operator | Ground::Leader { .. }, .. } => {
             format!("last {last} forced")
         }
-        Message::PreVoteRequest { last }
+        Message::PreVoteRequest { last, .. }
         | Message::SnapshotOffer { last }
-        | Message::VoteRequest { last, ground: Ground::Silence } => {
+        | Message::VoteRequest { last, ground: Ground::Silence, .. } => {
             format!("last {last}")
         }
         Message::PreVoteResponse { granted } | Message::VoteResponse { granted, .. } => {

@@ -28,7 +28,7 @@ impl Member {
         let Some(DiskCopy { disk, start_shown }) = self.copy.take() else { return Ok(()) };
         // Do not start a second process if it would have the same `StartId` as the running process: peers could not tell the two apart. The ids are
         // equal if the disk was copied before any peer had seen that id (docs/backups.md).
-        if store::next_start(&disk, self.node) == Some(running.start_id()) {
+        if store::next_start(&disk) == Some(running.start_id()) {
             return Ok(());
         }
         let mut rng = Rng::new(scene.delays.next_u64());
@@ -47,6 +47,7 @@ impl Member {
             steady: self.steady,
             wall_offset_ms: self.wall_offset_ms,
             store: Store::Repairing,
+            has_run: true,
             start_shown,
             accepted_by: Some(BTreeSet::new()),
             ..Member::new(self.node, disk, self.clock.per_mille)

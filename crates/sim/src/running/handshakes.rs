@@ -1,7 +1,8 @@
 //! The handshakes of a simulated node. Nodes exchange incarnations and start numbers, and a node learns whether its own start is outdated.
 
-use quorate_core::types::{NodeId, StartId};
-use quorate_log::LogError;
+use quorate_core::bootstrap::ClusterRecord;
+use quorate_core::types::StartId;
+use quorate_log::{LogError, PeerClaim};
 use quorate_replica::input::Input;
 
 use super::Running;
@@ -9,9 +10,9 @@ use crate::event::Event;
 use crate::scene::Scene;
 
 impl Running {
-    /// The incarnation of the node's data folder.
-    pub(crate) fn incarnation(&self) -> u128 {
-        self.identity.incarnation()
+    /// The cluster of the node.
+    pub(crate) fn cluster(&self) -> &ClusterRecord {
+        self.identity.cluster()
     }
 
     /// The id of the node's current start, as peers see it.
@@ -19,17 +20,11 @@ impl Running {
         self.identity.start()
     }
 
-    /// Whether this node has recorded an incarnation for `peer`.
-    pub(crate) fn knows(&self, peer: NodeId) -> bool {
-        self.identity.known_incarnation(peer).is_some()
-    }
-
-    /// Checks that the incarnation of `peer` matches the recorded incarnation, as a handshake would. The first incarnation seen is recorded.
-    pub(crate) fn welcomes(&mut self, peer: NodeId, incarnation: u128) -> Result<(), LogError> {
-        match self.identity.known_incarnation(peer) {
-            // Do not check the peer's start number here: a valid message may arrive after its sender has restarted. Only handshakes check it.
-            Some(known) if known == incarnation => Ok(()),
-            Some(_) | None => self.identity.remember(peer, incarnation, StartId { number: 0, value: 0 }),
+    fn claim(&self) -> PeerClaim {
+        PeerClaim {
+            incarnation: self.identity.incarnation(),
+            start: self.identity.start(),
+            behind: self.raft().is_behind(),
         }
     }
 
@@ -44,7 +39,7 @@ impl Running {
     /// Performs the handshake with `other`. Returns false if the handshake must be retried.
     pub(crate) fn connects_to(&mut self, scene: &mut Scene, other: &mut Running) -> bool {
         let (node, peer, start) = (self.life.node, other.life.node, self.identity.start());
-        match other.identity.remember(node, self.identity.incarnation(), start) {
+        match other.identity.admit(node, self.claim(), false) {
             Ok(()) => {}
             Err(LogError::OlderStart { known, .. }) => {
                 scene.count("older start refused");
@@ -54,9 +49,16 @@ impl Running {
                 self.take(scene, Input::OlderStart { peer, known: known.number });
                 return false;
             }
+            Err(LogError::OtherIncarnation { .. }) => {
+                // The peer dials this node too, and finds the new incarnation at its address. Then the next attempt succeeds.
+                if other.identity.admit(node, self.claim(), true).is_ok() {
+                    scene.count("wiped node accepted by a peer");
+                }
+                return false;
+            }
             Err(_) => return false,
         }
-        let welcome = self.identity.remember(peer, other.identity.incarnation(), other.identity.start());
+        let welcome = self.identity.admit(peer, other.claim(), true);
         if welcome.is_ok() {
             scene.line(node, || format!("is accepted by {peer} as start {}", start.number));
             self.take(scene, Input::Linked { peer, start: start.number });

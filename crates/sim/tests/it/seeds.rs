@@ -102,6 +102,35 @@ fn a_hostile_member_stops_nobody() {
     assert!(sum.answered_faulty > 100, "the others go on serving: {sum:?}");
 }
 
+/// Disks are wiped at any moment, also during the bootstrap. While a majority keeps its disks the cluster recovers, and it never has two histories.
+#[test]
+fn wiped_disks_lose_nothing() {
+    let mut sum = quorate_sim::world::Report::default();
+    for seed in 1..=40 {
+        let drawn = Profile::draw(seed);
+        let others = [
+            Class::Kill,
+            Class::PowerLossOfLeader,
+            Class::IsolationOfLeader,
+            Class::Partition,
+            Class::Campaign,
+        ];
+        let strikes =
+            |class: &Class| if *class == Class::Wipe { 8 } else { u64::from(others.contains(class)) };
+        let faults = Faults {
+            weights: CLASSES.iter().map(strikes).collect(),
+            pause_us: SECOND_US / 4,
+            ..drawn.faults.clone()
+        };
+        let profile =
+            Profile { calm: false, nodes: 2 + seed % 4, clients: 2, faults, ..drawn }.lasting(4 * SECOND_US);
+        sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));
+    }
+    for what in ["wiped node rejoined", "bootstrap: disk wiped", "stalled after the loss of a quorum"] {
+        assert!(sum.counters.get(what).is_some_and(|count| *count > 0), "{what}: {:?}", sum.counters);
+    }
+}
+
 /// Nodes restart on older copies of their disks, or a second process starts on such a copy. Power losses and link failures happen too. No
 /// acknowledged write may be lost. If a peer tells a node that its disk is outdated, the node must not vote until it has caught up. Known bug Q01.
 #[test]

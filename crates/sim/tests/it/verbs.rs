@@ -80,7 +80,9 @@ fn a_replay_begins_and_ends_with_its_seed_and_tells_all_of_it() {
     assert_eq!(lines.last(), Some(&"seed 1: exit code 11"));
     assert!(lines.len() < 11_000, "a replay is bounded: {} lines", lines.len());
     let all = check(&format!("{line} --all"), 11, &[]);
-    assert!(!all.contains("earlier lines are left out") && all.contains(" n1 starts life 1 with t0 no vote"));
+    assert!(
+        !all.contains("earlier lines are left out") && all.contains(" n1 starts life 1 without a cluster")
+    );
 }
 
 #[test]

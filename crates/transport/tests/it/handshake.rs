@@ -1,5 +1,6 @@
 //! Tests the encoding and decoding of handshake messages, and which connecting nodes a handshake accepts or refuses.
 
+use quorate_core::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
     Answer, HandshakeError, Hello, Identity, Lane, Refusal, RefusalCode, Shown, WIRE_VERSION_MAX, Welcome,
@@ -15,12 +16,12 @@ fn hello() -> Hello {
         incarnation: 0xA1,
     };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
-    Hello { version_min: 0, version_max: 3, from, start: START, to, lane }
+    Hello { version_min: 0, version_max: 3, from, start: START, to, lane, behind: false, probe: None }
 }
 
 fn answers() -> [Answer; 3] {
     let text = "n2 does not know n1".to_owned();
-    let shown = Shown { incarnation: u128::MAX, start: START };
+    let shown = Shown { incarnation: u128::MAX, start: START, behind: false };
     [
         Answer::Welcome(Welcome { version: 0, node: NodeId::new(2), shown }),
         Answer::Refused(Refusal { code: RefusalCode::UnknownNode, text: text.clone(), known_start: None }),
@@ -150,7 +151,7 @@ fn each_wrong_caller_is_refused_by_name() {
         ),
         (
             Hello { from: other_cluster, ..hello() },
-            Err((RefusalCode::WrongCluster, "the same cluster token")),
+            Err((RefusalCode::WrongCluster, "the cluster token of another cluster")),
         ),
         (Hello { from: other_group, ..hello() }, Err((RefusalCode::WrongGroup, "serves group 0"))),
         (Hello { to: NodeId::new(3), ..hello() }, Err((RefusalCode::WrongNode, "correct the address of n3"))),
@@ -165,5 +166,20 @@ fn each_wrong_caller_is_refused_by_name() {
             }
             (got, expected) => panic!("{got:?} instead of {expected:?}"),
         }
+    }
+}
+
+#[test]
+fn probes_replies_and_the_flag_behind_survive_the_wire() {
+    let probe = Some(Probe { token: u128::MAX - 1, members: 2, round: 3, confirm: true });
+    let sent = Hello { behind: true, probe, ..hello() };
+    assert_eq!(Hello::decode(&sent.encode()), Ok(sent));
+    let founders = (1..=31).map(|node| (NodeId::new(node), node << 40)).collect();
+    let member = ProbeReply::Member(ClusterRecord { id: sent.from.cluster, founders });
+    let replies = [ProbeReply::Empty { incarnation: 5 }, member, ProbeReply::Busy, ProbeReply::Mismatch];
+    let shown = Shown { incarnation: 1, start: START, behind: true };
+    let welcome = Answer::Welcome(Welcome { version: 1, node: sent.to, shown });
+    for answer in replies.map(Answer::Probed).into_iter().chain([welcome]) {
+        assert_eq!(Answer::decode(&answer.encode()), Ok(answer));
     }
 }

@@ -80,7 +80,7 @@ async fn a_wrong_peer_is_refused_by_name_with_what_to_do() {
     check_refused(identity(1), identity(3), "refused (wrong node)").await;
     check_refused(identity(12), identity(2), "n2 does not know n12 as a member").await;
     let lost_disk = Identity { incarnation: 5, ..identity(1) };
-    check_refused(lost_disk, identity(2), "bring the old data directory back").await;
+    check_refused(lost_disk, identity(2), "only one process runs as n1").await;
     let other_disk = Identity { incarnation: 5, ..identity(2) };
     check_refused(identity(1), other_disk, "n1 knows n2 with another data directory").await;
 }
@@ -257,7 +257,7 @@ async fn an_event_waits_for_a_full_inbox() {
             Event::Link(LinkEvent::Up { .. }) => ups += 1,
             Event::Link(LinkEvent::Down { .. }) => downs += 1,
             Event::Link(LinkEvent::Unreachable { .. }) => {}
-            Event::Link(other @ (LinkEvent::OlderStart { .. } | LinkEvent::Disowned)) => {
+            Event::Link(other @ LinkEvent::OlderStart { .. }) => {
                 panic!("all starts are known, but {other:?} came")
             }
             Event::Inbound(other) => panic!("nobody sends, but {other:?} came"),

@@ -7,10 +7,12 @@ use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate_core::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
     Answer, Endpoint, Frame, Hello, Identity, Inbound, Lane, Link, LinkEvent, LinkStatus, Listener,
-    ListenerHandle, PeerFault, Shown, TransportConfig, WIRE_VERSION_MAX, WIRE_VERSION_MIN, Welcome,
+    ListenerHandle, PeerFault, SharedBootstrap, Shown, TransportConfig, WIRE_VERSION_MAX, WIRE_VERSION_MIN,
+    Welcome,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -74,6 +76,10 @@ impl Node {
         let endpoint = Arc::new(Endpoint {
             incarnation_for,
             identity,
+            bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(
+                identity.cluster,
+            )))),
+            is_behind: Arc::new(|| false),
             config,
             tls: None,
             start: Arc::new(|| START),
@@ -234,6 +240,8 @@ pub(crate) fn hello(from: Identity, to: u64) -> Hello {
         version_max: WIRE_VERSION_MAX,
         from,
         start: START,
+        behind: false,
+        probe: None,
         to: NodeId::new(to),
         lane: Lane::Messages,
     }
@@ -271,7 +279,7 @@ pub(crate) async fn answer(listener: &TcpListener, who: Identity) -> TcpStream {
             "closed without a hello"
         );
     }
-    let shown = Shown { incarnation: who.incarnation, start: START };
+    let shown = Shown { incarnation: who.incarnation, start: START, behind: false };
     let welcome = Welcome { version: WIRE_VERSION_MAX, node: who.node, shown };
     stream.write_all(&Answer::Welcome(welcome).encode()).await.expect("the caller reads");
     stream

@@ -206,7 +206,7 @@ fn a_table_of_fingerprints_knows_what_it_has_seen_and_keeps_its_bound() {
 #[cfg(feature = "planted")]
 mod planted {
     use quorate_core::planted::{Bug, plant};
-    use quorate_sim::explore::model::{Bounds, Start};
+    use quorate_sim::explore::model::Bounds;
     use quorate_sim::explore::search::{Ended, Search};
     use quorate_sim::explore::state::Budgets;
     use quorate_sim::explore::world::Changes;
@@ -235,10 +235,10 @@ mod planted {
     #[test]
     fn a_planted_bug_is_found_by_the_rule_that_it_breaks() {
         check(Bug::VoteNotPersisted, bounds(3, 1, 0, 1), "one leader in a term");
-        check(Bug::VoteErasedOnStepDown, bounds(3, 2, 0, 0), "a vote within a term never changes");
-        check(Bug::OldTermCommittedByCount, bounds(3, 2, 0, 0), "only what is of its own term");
+        check(Bug::VoteErasedOnStepDown, bounds(3, 2, 0, 0), "never changes within its term");
+        check(Bug::OldTermCommittedByCount, bounds(3, 2, 0, 0), "only entries of its own term");
         check(Bug::PromiseBeforeFsync, bounds(3, 1, 0, 0), "durable on a quorum");
-        check(Bug::OldTermCommittedByCount, at_figure_8(), "only what is of its own term");
+        check(Bug::OldTermCommittedByCount, at_figure_8(), "only entries of its own term");
         let late = staying(bounds(3, 1, 1, 0));
         let once = Budgets { campaigns: Some(1), ..late.budgets };
         check(Bug::StaleAppendShortensLog, Bounds { budgets: once, ..late }, "a log is cut only where");

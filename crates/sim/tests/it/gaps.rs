@@ -1,5 +1,5 @@
 //! Regression tests for planted bugs that once passed all checks. Each test uses runs aimed at its bug; the subcommand `planted` uses random runs.
-//! Run them with `cargo test -p quorate-sim --features planted --test it gaps`.
+//! Run them with `cargo test --release -p quorate-sim --features planted --test it gaps`.
 #![cfg(feature = "planted")]
 
 use quorate_core::planted::{Bug, plant};
@@ -28,7 +28,8 @@ fn check(bug: Bug, classes: &[Class], rules: &[&str]) {
             ..Limits::ordinary()
         };
         let drawn = Profile::draw(seed);
-        let profile = Profile { nodes: 3, clients: 6, limits, faults, upgrade: 0, ..drawn };
+        // The rules for calm runs do not hold under these faults.
+        let profile = Profile { calm: false, nodes: 3, clients: 6, limits, faults, upgrade: 0, ..drawn };
         attempt(&mut World::with_profile(seed, profile.lasting(15 * SECOND_US), TraceMode::Off))
     };
     plant(None);

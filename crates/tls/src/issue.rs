@@ -37,9 +37,12 @@ impl Authority {
                 "{domain:?} is not a valid domain: use up to 64 letters, digits, `.`, `-` and `_`"
             )));
         }
-        if folder.join(CA_KEY_FILE).exists() {
+        // `ca.crt` alone is the normal case on a node, or after the key was moved offline.
+        if let Some(file) =
+            [CA_KEY_FILE, CA_FILE].iter().find(|file| folder.join(file).symlink_metadata().is_ok())
+        {
             return Err(TlsError(format!(
-                "{} holds an authority already; a new one would make all its certificates invalid",
+                "{} holds an authority already ({file}); a new one would make all its certificates invalid",
                 folder.display()
             )));
         }

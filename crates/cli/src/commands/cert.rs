@@ -53,8 +53,20 @@ pub(crate) fn issue(
     dir: &Path,
 ) -> Result<PathBuf, Failure> {
     let folder = dir.join(holder.to_string().replace(' ', "-"));
+    check_renewal(dir, &folder)?;
     authority.issue(holder, hosts, from_now(Duration::from_secs(u64::from(days) * 24 * 3_600)), &folder)?;
     Ok(folder)
+}
+
+/// Refuses to replace the files in `folder` unless they come from the CA in `dir`. Only such files can be issued again.
+fn check_renewal(dir: &Path, folder: &Path) -> Result<(), Failure> {
+    let ca = |folder: &Path| std::fs::read_to_string(folder.join("ca.crt")).ok();
+    let is_empty = ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| !folder.join(file).exists());
+    if is_empty || ca(dir).zip(ca(folder)).is_some_and(|(own, found)| own.contains(found.trim())) {
+        return Ok(());
+    }
+    let what = format!("{} holds files of another CA, which would be overwritten", folder.display());
+    Err(Failure::new(Exit::Error, what).hint("move that directory away, or choose another one with --dir"))
 }
 
 /// Reads `ID` or `ID=HOST,HOST`.

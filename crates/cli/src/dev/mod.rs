@@ -191,7 +191,8 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
 /// Locks the folder. The system releases the lock when this program ends, however it ends.
 fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join("LOCK");
-    let file = std::fs::create_dir_all(dir).and_then(|()| File::create(&path));
+    let file =
+        std::fs::create_dir_all(dir).and_then(|()| File::options().create(true).append(true).open(&path));
     let file = file.map_err(|error| Failure::file(&path, "write", &error))?;
     file.try_lock().map_err(|_| {
         Failure::new(Exit::Error, format!("another `quorate dev` uses the folder {}", dir.display()))
@@ -230,7 +231,7 @@ fn write_settings(
     };
     // Use small log segments to save disk space, because each node preallocates a whole segment at its start.
     let mut text = format!(
-        "# `quorate dev` writes this file at each start.\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
+        "{SETTINGS_HEADER}\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
         path(&node_dir(&arguments.data_dir, id))?
     );
     if let Some(certs) = certs {
@@ -241,9 +242,18 @@ fn write_settings(
     for (id, [api, peer]) in members {
         text.push_str(&format!("\n[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\napi = \"{api}\"\n"));
     }
+    if std::fs::read(&file)
+        .is_ok_and(|found| !found.is_empty() && !found.starts_with(SETTINGS_HEADER.as_bytes()))
+    {
+        let what = format!("{} exists and was not written by `quorate dev`", file.display());
+        return Err(Failure::new(Exit::Error, what).hint("choose another directory with --data-dir"));
+    }
     std::fs::write(&file, text).map_err(|error| Failure::file(&file, "write", &error))?;
     Ok(file)
 }
+
+/// The first line of a settings file that `quorate dev` may overwrite.
+const SETTINGS_HEADER: &str = "# `quorate dev` writes this file at each start.";
 
 /// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the folder that contains them.
 fn certificates(arguments: &DevArgs) -> Result<PathBuf, Failure> {

@@ -15,15 +15,31 @@ use crate::import::row::Row;
 use crate::import::source::Source;
 use crate::stderr::warn;
 
-/// Refuses to write the rejected rows over the imported file.
-pub(crate) fn refuse_same_file(import: &Path, chosen: Option<&Path>) -> Result<(), Failure> {
+/// Refuses to write the rejected rows over the imported file, or over any file that is not the output of an earlier import.
+pub(crate) fn refuse_overwrite(import: &Path, chosen: Option<&Path>) -> Result<(), Failure> {
     let beside = with_suffix(import, ".rejected.csv");
     let rejected = chosen.unwrap_or(&beside);
-    if !is_same_file(import, rejected) {
+    let what = if is_same_file(import, rejected) {
+        format!("{} is the imported file itself: rejected rows would replace it", rejected.display())
+    } else if let Err(error) = check_replaceable(rejected) {
+        error.to_string()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::usage(what).hint("name another file with --rejected"))
+}
+
+/// Fails if `path` is a regular file with content other than rejected rows.
+fn check_replaceable(path: &Path) -> io::Result<()> {
+    if !std::fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() > 0) {
         return Ok(());
     }
-    let what = format!("{} is the imported file itself: rejected rows would replace it", rejected.display());
-    Err(Failure::usage(what).hint("name another file with --rejected"))
+    let header = csv::Reader::from_path(path).and_then(|mut reader| reader.headers().cloned());
+    if header.is_ok_and(|header| header.iter().rev().take(2).eq(["rejected_detail", "rejected_code"])) {
+        return Ok(());
+    }
+    let what = format!("{} exists and is not a file of rejected rows", path.display());
+    Err(io::Error::new(io::ErrorKind::AlreadyExists, what))
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -201,11 +217,13 @@ impl RejectedFile {
     }
 
     fn create(&mut self) -> io::Result<File> {
+        check_replaceable(&self.path)?;
         if self.known.is_none() {
             return File::create(&self.path);
         }
         let existing = self.path.canonicalize()?;
         let new = with_suffix(&existing, ".new");
+        check_replaceable(&new)?;
         let file = File::create(&new)?;
         self.replaces = Some((new, existing));
         Ok(file)

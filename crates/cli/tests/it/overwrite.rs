@@ -1,0 +1,47 @@
+//! No command overwrites a file that it cannot create again.
+
+use std::path::Path;
+
+use crate::cli::{quorate, write};
+
+/// Writes the file `name`, and checks that the command fails without touching it.
+fn check(dir: &Path, name: &str, arguments: &[&str], code: i32, message: &str) {
+    let file = write(dir, name, "precious\n");
+    quorate(arguments).check(code, &[message]);
+    assert_eq!(std::fs::read_to_string(file).expect("the file is still there"), "precious\n");
+}
+
+#[test]
+fn cert_init_keeps_a_ca_certificate_whose_key_is_elsewhere() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let arguments = ["cert", "init", "--dir", &dir.path().to_string_lossy()];
+    check(dir.path(), "ca.crt", &arguments, 1, "err:holds an authority already (ca.crt)");
+    assert!(!dir.path().join("ca.key").exists());
+}
+
+#[test]
+fn cert_node_renews_its_own_files_and_keeps_those_of_another_ca() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let certs = dir.path().to_string_lossy();
+    quorate(&["cert", "init", "--dir", &certs]).check(0, &[]);
+    let issue = ["cert", "node", "1", "--dir", &certs];
+    quorate(&issue).check(0, &[]);
+    quorate(&issue).check(0, &[]);
+    check(dir.path(), "node-1/ca.crt", &issue, 1, "err:files of another CA");
+}
+
+#[test]
+fn import_keeps_a_file_that_holds_no_rejected_rows() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let rows = write(dir.path(), "rows.csv", "id,event\na,stop\n");
+    let other = dir.path().join("other.csv");
+    let arguments = ["import", &rows, "--machine", "lifecycle", "--rejected", &other.to_string_lossy()];
+    check(dir.path(), "other.csv", &arguments, 2, "err:is not a file of rejected rows");
+}
+
+#[test]
+fn dev_keeps_settings_that_it_has_not_written() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let arguments = ["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &dir.path().to_string_lossy()];
+    check(dir.path(), "n1.toml", &arguments, 1, "err:was not written by `quorate dev`");
+}

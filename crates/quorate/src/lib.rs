@@ -77,7 +77,7 @@ pub use quorate_log::error::LogError;
 pub use quorate_replica::cluster::ClusterError;
 pub use quorate_replica::error::{Fate, ProposeError, ReadError};
 pub use quorate_replica::explain::{Step, StepKind};
-pub use quorate_replica::request::RequestId;
+pub use quorate_replica::request::{PrincipalId, RequestId};
 pub use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 pub use quorate_replica::status::Histogram;
 pub use start::{founded_alone, identity_in};

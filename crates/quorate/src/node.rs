@@ -12,7 +12,7 @@ use quorate_core::types::{ClusterId, EntryId};
 use quorate_replica::effect::Answered;
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::explain::Step;
-use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
+use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::{Codec, StateMachine};
 use quorate_tls::Tls;
 use quorate_transport::SharedBootstrap;
@@ -202,6 +202,8 @@ pub struct Proposal<C> {
     /// For a retry with an idempotency key: the time since the first attempt; otherwise zero. The cluster forgets old keys. If the request is so old
     /// that its key may be forgotten, the cluster refuses it rather than risk applying it twice. If `age` stays zero, retries are safe for 30 s.
     pub age: Duration,
+    /// The authenticated caller. Each principal gets a fair share of the table of idempotency keys. A retry must name the same principal.
+    pub principal: PrincipalId,
     /// The caller's name, for the state machine.
     pub actor: Option<String>,
     /// The W3C trace context (`traceparent`), if the proposal is sampled for tracing. If `explain` is also set, the leader
@@ -220,6 +222,7 @@ impl<C> Proposal<C> {
             command,
             request_id: None,
             age: Duration::ZERO,
+            principal: PrincipalId::default(),
             actor: None,
             trace: None,
             baggage: None,
@@ -318,7 +321,7 @@ impl<S: StateMachine> Node<S> {
         proposal: Proposal<S::Command>,
         patience: Option<Duration>,
     ) -> Result<Pending<S::Reply>, ProposeError> {
-        let Proposal { command, request_id, age, actor, trace, baggage, explain } = proposal;
+        let Proposal { command, request_id, age, principal, actor, trace, baggage, explain } = proposal;
         S::check(&command).map_err(ProposeError::Malformed)?;
         let mut body = Vec::with_capacity(COMMAND_BYTES_ORDINARY);
         command.encode(&mut body);
@@ -332,6 +335,7 @@ impl<S: StateMachine> Node<S> {
             kind: CommandKind::User,
             request_id,
             age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+            principal,
             actor,
             trace,
             baggage,
@@ -349,9 +353,21 @@ impl<S: StateMachine> Node<S> {
     /// As [`Node::propose`]. [`ProposeError::Forgotten`] if the session was open before and was closed by the
     /// cluster: it is unknown which of its requests were applied. Choose another id for new requests.
     pub async fn open_session(&self, id: u128) -> Result<(), ProposeError> {
+        self.open_session_for(id, PrincipalId::default()).await
+    }
+
+    /// Like [`Node::open_session`], but the session counts against the fair share of `principal`.
+    ///
+    /// # Errors
+    /// As [`Node::open_session`].
+    pub async fn open_session_for(&self, id: u128, principal: PrincipalId) -> Result<(), ProposeError> {
         let request_id = Some(RequestId::Session { session: id, sequence: 0, acknowledged: 0 });
-        let command =
-            CommandEnvelope { kind: CommandKind::OpenSession, request_id, ..CommandEnvelope::default() };
+        let command = CommandEnvelope {
+            kind: CommandKind::OpenSession,
+            request_id,
+            principal,
+            ..CommandEnvelope::default()
+        };
         answered(&mut self.submit_command(command, false, None)?).await.map(|_| ())
     }
 

@@ -18,7 +18,7 @@ use crate::error::ProposeError;
 use crate::explain::Trace;
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
-use crate::request::{CommandEnvelope, CommandKind, RequestId};
+use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use crate::session::{Kept, SessionLimits, Sessions};
 use crate::session_codec;
 use crate::skipped::SkippedEntry;
@@ -217,10 +217,10 @@ impl<S: StateMachine> Applier<S> {
     /// the first time, even if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
         let envelope = CommandEnvelope::decode(bytes).map_err(|error| ProposeError::Malformed(error.what))?;
-        let CommandEnvelope { kind, request_id, actor, node_session, age_ms, body, .. } = envelope;
+        let CommandEnvelope { kind, request_id, principal, actor, node_session, age_ms, body, .. } = envelope;
         match kind {
             CommandKind::User => {}
-            CommandKind::OpenSession => return self.open_session(request_id.as_ref()),
+            CommandKind::OpenSession => return self.open_session(request_id.as_ref(), principal),
             CommandKind::RaiseLevel => return self.raise_level(&body),
             CommandKind::Wake => {
                 self.wake();
@@ -237,12 +237,12 @@ impl<S: StateMachine> Applier<S> {
         // The command hash detects a caller that reuses a request id for a different command. Request ids that a node generates are never reused, so
         // commands with those ids need no hash.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
-        let kept = match self.sessions.look_up(&request, command_hash, self.uptime_ms, age_ms)? {
+        let kept = match self.sessions.look_up(&request, principal, command_hash, self.uptime_ms, age_ms)? {
             None => {
                 let kept = self.apply_once(&body, actor, (!node_session).then(|| request.clone()));
                 let answer =
                     if planted::is(Bug::FailureKeptAsAnswer) { Kept::Malformed } else { kept.clone() };
-                self.sessions.record(&request, command_hash, self.uptime_ms, answer);
+                self.sessions.record(&request, principal, command_hash, self.uptime_ms, answer);
                 kept
             }
             Some(_) if planted::is(Bug::RepeatedRequestApplied) => self.apply_once(&body, actor, None),
@@ -256,9 +256,17 @@ impl<S: StateMachine> Applier<S> {
         result::<S>(&kept, &body)
     }
 
-    fn open_session(&mut self, request_id: Option<&RequestId>) -> Result<(), ProposeError> {
+    fn open_session(
+        &mut self,
+        request_id: Option<&RequestId>,
+        principal: PrincipalId,
+    ) -> Result<(), ProposeError> {
         match request_id {
-            Some(RequestId::Session { session, sequence: 0, .. }) if self.sessions.open(*session) => Ok(()),
+            Some(RequestId::Session { session, sequence: 0, .. })
+                if self.sessions.open(*session, principal, self.uptime_ms) =>
+            {
+                Ok(())
+            }
             Some(RequestId::Session { sequence: 0, .. }) => Err(ProposeError::Forgotten),
             Some(_) | None => {
                 Err(ProposeError::Malformed("a session is opened with its id and sequence 0".into()))

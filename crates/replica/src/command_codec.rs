@@ -13,7 +13,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::request::{CommandEnvelope, CommandKind, RequestId};
+use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use crate::state_machine::DecodeError;
 
 impl CommandEnvelope {
@@ -75,6 +75,9 @@ impl CommandEnvelope {
             put_field(out, TAG_AGE, &self.age_ms.to_le_bytes());
         }
         self.baggage.iter().for_each(|baggage| put_field(out, TAG_BAGGAGE, baggage.as_bytes()));
+        if self.principal != PrincipalId::default() {
+            put_field(out, TAG_PRINCIPAL, &self.principal.0.to_le_bytes());
+        }
         out.put_u8(TAG_BODY);
         out.put_slice(&self.body);
         Ok(out.split().freeze())
@@ -143,6 +146,12 @@ impl CommandEnvelope {
                 let value = value.map_err(|_| DecodeError::new("the age field does not have 8 bytes"))?;
                 self.age_ms = u64::from_le_bytes(value);
             }
+            TAG_PRINCIPAL => {
+                let value = value.try_into();
+                let value =
+                    value.map_err(|_| DecodeError::new("the principal field does not have 8 bytes"))?;
+                self.principal = PrincipalId(u64::from_le_bytes(value));
+            }
             _ => {}
         }
         Ok(())
@@ -172,6 +181,7 @@ const TAG_TRACE: u8 = 4;
 const TAG_NODE_SESSION: u8 = 5;
 const TAG_AGE: u8 = 6;
 const TAG_BAGGAGE: u8 = 7;
+const TAG_PRINCIPAL: u8 = 8;
 const SESSION_BYTES: usize = 32;
 /// The longest request key, in bytes.
 pub const KEY_BYTES_MAX: usize = 64;
@@ -182,4 +192,4 @@ pub const TRACE_BYTES_MAX: usize = 1024;
 /// The most bytes that an envelope adds to its body.
 pub const ENVELOPE_BYTES_MAX: usize = FIXED_BYTES_MAX + ACTOR_BYTES_MAX + TRACE_BYTES_MAX;
 /// The most bytes that an envelope adds to its body, not counting the texts of actor, trace context and baggage.
-const FIXED_BYTES_MAX: usize = 2 + 7 * 3 + 8 + SESSION_BYTES + KEY_BYTES_MAX + 1;
+const FIXED_BYTES_MAX: usize = 2 + 8 * 3 + 2 * 8 + SESSION_BYTES + KEY_BYTES_MAX + 1;

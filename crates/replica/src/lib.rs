@@ -29,6 +29,7 @@ pub mod divergence;
 pub mod effect;
 pub mod error;
 pub mod explain;
+mod fair_share;
 mod hash;
 pub mod input;
 mod level;

@@ -18,6 +18,13 @@ pub enum RequestId {
     Key(Bytes),
 }
 
+/// Identifies an authenticated caller, so that the tables of idempotency keys and sessions can give each caller a fair share.
+///
+/// The application chooses the numbers, for example a hash of the caller's name. The default, 0, is shared by anonymous callers and the nodes. All
+/// attempts of a request must carry the same id. Eviction takes time linear in the number of principals, so use at most a few thousand.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct PrincipalId(pub u64);
+
 /// The kind of a command.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub enum CommandKind {
@@ -42,6 +49,8 @@ pub struct CommandEnvelope {
     /// The id that lets the cluster recognise retries, so that the command is applied only once. If this is `None`, the node generates an id from its
     /// own session.
     pub request_id: Option<RequestId>,
+    /// The principal whose share of the tables holds the key or session of this request.
+    pub principal: PrincipalId,
     /// The user or system that sent the proposal. The state machine gets this name and can record it in a history.
     pub actor: Option<String>,
     /// The W3C trace context (`traceparent`) of a sampled proposal.

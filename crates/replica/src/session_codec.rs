@@ -7,16 +7,19 @@ use bytes::Bytes;
 use quorate_core::planted::{self, Bug};
 
 use crate::command_codec::KEY_BYTES_MAX;
-use crate::session::{Answer, Kept, SessionLimits, Sessions};
-use crate::shared_map::SharedMap;
+use crate::request::PrincipalId;
+use crate::session::{Answer, Kept, Session, SessionLimits, Sessions};
 
-/// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of closed sessions, `keys_since_ms`, the request keys.
+/// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of closed sessions, `keys_since_ms`, and the
+/// request keys of each principal.
 pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
     write_number(out, tables.uses)?;
     write_number(out, tables.sessions.len() as u64)?;
     for (id, session) in &tables.sessions {
         out.write_all(&id.to_le_bytes())?;
+        write_number(out, session.principal.0)?;
         write_number(out, session.used)?;
+        write_number(out, session.used_ms)?;
         write_number(out, session.floor)?;
         write_number(out, session.answers.len() as u64)?;
         for (sequence, answer) in session.answers.iter() {
@@ -24,16 +27,24 @@ pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
             write_answer(out, answer)?;
         }
     }
-    write_number(out, tables.forgotten.len() as u64)?;
-    for id in tables.forgotten.iter() {
-        out.write_all(&id.to_le_bytes())?;
+    write_number(out, tables.forgotten.values().map(|ids| ids.len() as u64).sum())?;
+    for (principal, ids) in &tables.forgotten {
+        for id in ids.iter() {
+            out.write_all(&id.to_le_bytes())?;
+            write_number(out, principal.0)?;
+        }
     }
     write_number(out, tables.keys_since_ms)?;
-    write_number(out, tables.keys_by_age.len() as u64)?;
-    for (uptime_ms, key) in tables.keys_by_age.iter() {
-        write_number(out, *uptime_ms)?;
-        write_bytes(out, key)?;
-        write_answer(out, tables.keys.get(key).expect("each key in the order of age is in the table"))?;
+    write_number(out, tables.key_shares.len() as u64)?;
+    for (principal, share) in &tables.key_shares {
+        write_number(out, principal.0)?;
+        write_number(out, share.since_ms)?;
+        write_number(out, share.by_age.len() as u64)?;
+        for (uptime_ms, key) in share.by_age.iter() {
+            write_number(out, *uptime_ms)?;
+            write_bytes(out, key)?;
+            write_answer(out, tables.keys.get(key).expect("each key in the order of age is in the table"))?;
+        }
     }
     Ok(())
 }
@@ -45,36 +56,45 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
     tables.uses = read_number(source)?;
     for _ in 0..read_len(source, limits.sessions_len_max)? {
         let id = u128::from_le_bytes(read_array(source)?);
-        let used = read_number(source)?;
-        let floor = read_number(source)?;
+        let principal = PrincipalId(read_number(source)?);
+        let used = (read_number(source)?, read_number(source)?);
+        let mut session = Session::new(principal, used, read_number(source)?);
         let len = read_len(source, limits.session_replies_len_max)?;
-        let mut answers = SharedMap::default();
         for _ in 0..len {
-            answers.insert(read_number(source)?, read_answer(source)?);
+            session.answers.insert(read_number(source)?, read_answer(source)?);
         }
-        let whole = answers.len() == len;
-        if !whole || !tables.restore_session(id, used, floor, answers) {
+        let whole = session.answers.len() == len;
+        if !whole || !tables.restore_session(id, session) {
             return Err(invalid("a session is invalid"));
         }
     }
     for _ in 0..read_len(source, limits.forgotten_len_max)? {
         let id = u128::from_le_bytes(read_array(source)?);
-        if tables.sessions.contains_key(&id) || !tables.remember_closed(id) {
+        let principal = PrincipalId(read_number(source)?);
+        if tables.sessions.contains_key(&id) || !tables.remember_closed(id, principal) {
             return Err(invalid("a closed session is also open, or is listed twice"));
         }
     }
     tables.keys_since_ms = read_number(source)?;
-    for _ in 0..read_len(source, limits.keys_len_max)? {
-        let uptime_ms = read_number(source)?;
-        let key = read_bytes(source, KEY_BYTES_MAX)?;
-        if !tables.add_key(uptime_ms, key, read_answer(source)?) {
-            return Err(invalid("a key is listed twice or out of order"));
+    for _ in 0..read_len(source, limits.principals_len_max)? {
+        let principal = PrincipalId(read_number(source)?);
+        if tables.key_shares.contains_key(&principal) {
+            return Err(invalid("a principal is listed twice"));
         }
-    }
-    if planted::is(Bug::KeysRestoredInOtherOrder)
-        && let Some(oldest) = tables.keys_by_age.pop_front()
-    {
-        tables.keys_by_age.push_back(oldest);
+        tables.key_share(principal).since_ms = read_number(source)?;
+        for _ in 0..read_len(source, limits.keys_len_max - tables.keys.len())? {
+            let uptime_ms = read_number(source)?;
+            let key = read_bytes(source, KEY_BYTES_MAX)?;
+            if !tables.add_key(principal, uptime_ms, key, read_answer(source)?) {
+                return Err(invalid("a key is listed twice or out of order"));
+            }
+        }
+        let by_age = &mut tables.key_share(principal).by_age;
+        if planted::is(Bug::KeysRestoredInOtherOrder)
+            && let Some(oldest) = by_age.pop_front()
+        {
+            by_age.push_back(oldest);
+        }
     }
     Ok(tables)
 }

@@ -141,6 +141,10 @@ impl<T: Clone> SharedQueue<T> {
         self.0.len()
     }
 
+    pub(crate) fn front(&self) -> Option<&T> {
+        self.0.first_key_value().map(|(_, value)| value)
+    }
+
     pub(crate) fn back(&self) -> Option<&T> {
         self.0.last_key_value().map(|(_, value)| value)
     }

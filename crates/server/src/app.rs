@@ -171,7 +171,7 @@ impl App {
         explain: bool,
         timeout: Option<Duration>,
     ) -> Result<Submitted, ProposeError> {
-        let WriteHeaders { request_id, age, actor, trace, client, bytes } = headers;
+        let WriteHeaders { request_id, age, principal, actor, trace, client, bytes } = headers;
         // The minimum charge makes this one quota cover the node's limit on the number of proposals too.
         let capacity = self.proposals.capacity();
         let charge = bytes.clamp(capacity / NODE_PENDING_LEN_MAX, capacity);
@@ -182,7 +182,8 @@ impl App {
         let (trace, baggage) =
             traced.map_or((None, None), |traced| (Some(traced.traceparent()), traced.baggage.clone()));
         let records = explain || trace.is_some();
-        let proposal = Proposal { command, request_id, age, actor, trace, baggage, explain: records };
+        let proposal =
+            Proposal { command, request_id, age, principal, actor, trace, baggage, explain: records };
         Ok(Submitted { pending: self.node.begin(proposal, timeout)?, _permit: permit })
     }
 

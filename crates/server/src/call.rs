@@ -12,7 +12,7 @@ use hyper::body::Body as _;
 use hyper::http::request::Parts;
 use hyper::http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
-use quorate::RequestId;
+use quorate::{PrincipalId, RequestId};
 use quorate_api::access::Role;
 use quorate_api::header::{
     ACTOR_BYTES_MAX, IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_REQUEST, SessionRequest,
@@ -54,12 +54,14 @@ pub(crate) enum Consistency {
 }
 
 /// The headers of a write.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct WriteHeaders {
     /// The request id, which makes the write exactly-once.
     pub(crate) request_id: Option<RequestId>,
     /// How long ago the client sent the request for the first time.
     pub(crate) age: Duration,
+    /// The owner of the request id.
+    pub(crate) principal: PrincipalId,
     /// The name of the caller.
     pub(crate) actor: Option<String>,
     /// The trace of the request.
@@ -285,6 +287,7 @@ impl Call {
         Ok(WriteHeaders {
             request_id,
             age: Duration::from_millis(age_ms),
+            principal: self.caller.as_deref().map(Caller::principal).unwrap_or_default(),
             actor,
             trace: self.trace.clone(),
             client: Some(self.client()),

@@ -4,7 +4,7 @@
 //! before proposing. Then a principal cannot read another principal's stored replies, or occupy its request ids.
 
 use bytes::Bytes;
-use quorate::RequestId;
+use quorate::{PrincipalId, RequestId};
 use quorate_api::access::{Grant, Role};
 use quorate_api::header::{ACTOR_BYTES_MAX, KEY_BYTES_MAX};
 use quorate_api::signed::to_hex;
@@ -50,6 +50,11 @@ impl Caller {
             ));
         }
         Ok(actor)
+    }
+
+    /// The id under which the caller gets its share of the replicated tables of keys and sessions.
+    pub(crate) fn principal(&self) -> PrincipalId {
+        PrincipalId(u64::from_be_bytes(self.hash(b"key").first()))
     }
 
     /// Scopes a request id to this caller, so that the ids of different callers cannot collide.
@@ -115,6 +120,7 @@ mod tests {
         assert_eq!(ann.own_request(key("1")), key("adad776c73143ea4:1"));
         let hashed = key("dc7a8e3a46bd0fe937c9a8000237a4c38a0e153d62f2c20252aaca84a55f460e");
         assert_eq!(ann.own_request(key(&"k".repeat(64))), hashed);
+        assert_eq!(ann.principal().0, 0xadad776c73143ea4);
         assert_eq!(ann.own_session(7), 0x42a6c523555d87dd91a82186bf42098e);
     }
 

@@ -110,7 +110,8 @@ pub(crate) async fn open_session(app: App, call: Call) -> Result<Response, Failu
         )
     })?;
     let own = call.caller.as_ref().map_or(session, |caller| caller.own_session(session));
-    let opened = within(call.timeout()?, app.node.open_session(own)).await;
+    let principal = call.caller.as_ref().map(|caller| caller.principal()).unwrap_or_default();
+    let opened = within(call.timeout()?, app.node.open_session_for(own, principal)).await;
     opened.unwrap_or(Err(ProposeError::TimedOut)).map_err(|error| Failure::propose(&error))?;
     Ok(json(200, &SessionOpened { id: format_session(session) }))
 }

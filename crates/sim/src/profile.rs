@@ -558,8 +558,11 @@ fn draw_tables(rng: &mut Rng) -> SessionLimits {
         true => usize::try_from(rng.between(1, most - 1)).expect("few fit"),
         false => ordinary,
     };
+    let keys_len_max = few(KEYS_FEW_MAX as u64, ordinary.keys_len_max);
     SessionLimits {
-        keys_len_max: few(KEYS_FEW_MAX as u64, ordinary.keys_len_max),
+        keys_len_max,
+        // The clients have three principals, so in some runs whole shares are dropped.
+        principals_len_max: if keys_len_max % 5 == 1 { 2 } else { ordinary.principals_len_max },
         sessions_len_max: few(SESSIONS_FEW_MAX as u64, ordinary.sessions_len_max),
         sessions_bytes_max: few(REPLIES_BYTES_FEW_MAX as u64, ordinary.sessions_bytes_max),
         session_replies_len_max: few(REPLIES_FEW_MAX, ordinary.session_replies_len_max),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_core::types::{Index, NodeId};
 use quorate_machine::{Command, Expect, Proposal, Reply, Wish};
 use quorate_replica::error::{Fate, ProposeError};
-use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
+use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::KEY_DELAY_MS;
 use quorate_replica::state_machine::Codec;
 
@@ -330,7 +330,9 @@ impl Client {
             Doing::Resting => return,
             Doing::Proposing(command) => {
                 let age_ms = (scene.now_us - self.began_us) / 1_000;
-                RequestKind::Propose(CommandEnvelope { age_ms, ..command.clone() })
+                // Some clients share a principal, and some have their own.
+                let principal = PrincipalId(u64::from(self.id.0 % 3));
+                RequestKind::Propose(CommandEnvelope { age_ms, principal, ..command.clone() })
             }
             Doing::Reading { list, .. } => RequestKind::Read { list: *list },
         };

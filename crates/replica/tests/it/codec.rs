@@ -16,7 +16,7 @@ use quorate_replica::explain::{Step, StepKind};
 use quorate_replica::input::Ticket;
 use quorate_replica::peer_codec;
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
-use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
+use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::Codec;
 
 use crate::solo::heartbeat;
@@ -34,6 +34,7 @@ fn envelopes() -> Vec<CommandEnvelope> {
         CommandEnvelope {
             kind: CommandKind::User,
             request_id: Some(session),
+            principal: PrincipalId(7),
             actor: Some("ann".into()),
             trace: Some("00-aa-bb-01".into()),
             baggage: Some("tenant=7".into()),
@@ -47,6 +48,7 @@ fn envelopes() -> Vec<CommandEnvelope> {
             trace: Some("t".repeat(55)),
             baggage: Some("b".repeat(1024 - 55)),
             age_ms: u64::MAX,
+            principal: PrincipalId(u64::MAX),
             node_session: true,
             body: Bytes::from_static(b"x"),
             ..CommandEnvelope::default()

@@ -9,7 +9,7 @@ use quorate_replica::applier::Applier;
 use quorate_replica::effect::{ApplyBatch, Outcome, Waiting};
 use quorate_replica::error::{Fate, ProposeError};
 use quorate_replica::input::Ticket;
-use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
+use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 
 use crate::applier::{Tally, envelope};
@@ -17,6 +17,8 @@ use crate::applier::{Tally, envelope};
 /// A test fixture that gives commands to an `Applier`, one at a time, and returns their outcomes.
 pub(crate) struct Script {
     pub(crate) applier: Applier<Tally>,
+    /// The principal of the next commands.
+    principal: PrincipalId,
 }
 
 /// A command in a test script.
@@ -37,7 +39,33 @@ use Ask::{Add, Again, Bad, Key, Open};
 
 impl Script {
     pub(crate) fn new(limits: SessionLimits) -> Script {
-        Script { applier: Applier::new(Tally::default(), Level::FIRST, limits) }
+        Script { applier: Applier::new(Tally::default(), Level::FIRST, limits), principal: PrincipalId(0) }
+    }
+
+    fn by(&mut self, principal: u64) -> &mut Script {
+        self.principal = PrincipalId(principal);
+        self
+    }
+
+    /// Replaces the applier by one that is restored from its snapshot.
+    fn restart(&mut self, limits: &SessionLimits) {
+        let (index, at_ms) = (self.applier.applied().index.next(), self.applier.read_time_ms(0));
+        let members = Entry::bootstrap(Membership::of_voters([NodeId::new(1)]));
+        let entry =
+            Entry { id: EntryId { term: Term(1), index }, timestamp_ms: at_ms, uptime_ms: at_ms, ..members };
+        self.applier.apply(ApplyBatch { entries: vec![entry], waiting: vec![] });
+        let ((meta, write), mut written) = (self.applier.snapshot(Term(1)), Vec::new());
+        write(&mut written).unwrap();
+        let mut restored = Applier::new(Tally::default(), Level::FIRST, limits.clone());
+        restored.restore(&meta, &mut &written[..]).unwrap();
+        assert_eq!(restored.sessions(), self.applier.sessions());
+        self.applier = restored;
+    }
+
+    /// Sends `count` requests with new keys. Returns how many were applied.
+    fn flood(&mut self, at_ms: u64, count: u64) -> usize {
+        let first = self.applier.applied().index.0;
+        (first..first + count).filter(|key| self.ask(at_ms, &Key(key.to_string().leak(), 0)).is_ok()).count()
     }
 
     /// Applies one command whose entry has `at_ms` as both its uptime and its timestamp.
@@ -78,7 +106,9 @@ impl Script {
             id: EntryId { term: quorate_core::types::Term(1), index },
             timestamp_ms,
             uptime_ms,
-            payload: Payload::Command(command.encode().unwrap()),
+            payload: Payload::Command(
+                CommandEnvelope { principal: self.principal, ..command }.encode().unwrap(),
+            ),
         };
         let waiting = vec![Waiting { index, ticket: Ticket(7), forwarded: false, trace: None }];
         let mut applied = self.applier.apply(ApplyBatch { entries: vec![entry], waiting });
@@ -395,7 +425,7 @@ fn the_tables_are_part_of_the_snapshot() {
     assert_eq!(applier.sessions(), run.applier.sessions());
     assert_eq!(applier.applied(), run.applier.applied());
     assert_eq!(applier.state_hash(), run.applier.state_hash());
-    let mut restored = Script { applier };
+    let mut restored = Script { applier, principal: PrincipalId(0) };
     let after = [
         Add(1, 1, 0, 1),
         Bad(2, 6),
@@ -415,4 +445,69 @@ fn the_tables_are_part_of_the_snapshot() {
     }
     written.push(0);
     assert!(restore(&written).is_err(), "a state that is not read to its end is refused");
+}
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Regression test: one principal overflowed the table of keys, and the first attempts of all others were refused as forgotten.
+#[test]
+fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
+    for limits in [
+        SessionLimits { keys_len_max: 100, ..SessionLimits::default() },
+        SessionLimits { keys_bytes_max: 11_000, ..SessionLimits::default() },
+    ] {
+        let mut run = Script::new(limits.clone());
+        assert_eq!(run.by(1).ask(HOUR_MS, &Key("old", 1)), ok(1));
+        assert_eq!(run.by(2).flood(2 * HOUR_MS, 40), 40);
+        assert_eq!(run.by(3).ask(2 * HOUR_MS, &Key("evicted", 1)), ok(2));
+        assert!(run.flood(2 * HOUR_MS, 500) < 70);
+        run.restart(&limits);
+        assert_eq!(run.ask(2 * HOUR_MS, &Key("evicted", 1)), Err(ProposeError::Forgotten), "exactly once");
+        assert_eq!(run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)), ok(1), "within its reserve");
+        assert_eq!(run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)), ok(3), "it has lost no key");
+        assert_eq!(run.by(4).ask(2 * HOUR_MS, &Key("first", 1)), ok(4), "a new principal");
+    }
+}
+
+#[test]
+fn idle_principals_keep_only_their_reserve_of_keys() {
+    let mut run = Script::new(SessionLimits { keys_len_max: 160, ..SessionLimits::default() });
+    (1..=3).for_each(|principal| assert_eq!(run.by(principal).flood(HOUR_MS, 50), 50));
+    // Each of the four principals has a reserve of 10 keys. The last request is applied, and evicts a key of its own principal.
+    assert_eq!(run.by(4).flood(2 * HOUR_MS, 200), 160 - 3 * 10 + 1);
+}
+
+#[test]
+fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
+    let limits = SessionLimits { principals_len_max: 2, ..SessionLimits::default() };
+    let mut run = Script::new(limits.clone());
+    for (principal, key) in [(1, "a"), (2, "b"), (3, "c")] {
+        assert_eq!(run.by(principal).ask(principal * HOUR_MS, &Key(key, 1)), ok(principal));
+    }
+    run.restart(&limits);
+    let retry = Again("a", 1, 2 * HOUR_MS);
+    assert_eq!(run.by(1).ask(3 * HOUR_MS, &retry), Err(ProposeError::Forgotten));
+    assert_eq!(run.ask(3 * HOUR_MS, &Key("d", 1)), ok(4));
+    assert_eq!(run.ask(3 * HOUR_MS, &retry), Err(ProposeError::Forgotten), "also with a new share");
+}
+
+#[test]
+fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
+    let limits = SessionLimits {
+        sessions_len_max: 10,
+        forgotten_len_max: 10,
+        sessions_bytes_max: 8 * 104,
+        ..SessionLimits::default()
+    };
+    let mut run = Script::new(limits.clone());
+    // Principal 1 fills the table alone, which closes its session 0. Session 10 is its newest, and the largest of all sessions.
+    (0..=10).for_each(|session| assert_eq!(run.by(1).ask(0, &Open(session)), opened()));
+    (1..=3).for_each(|sequence| assert_eq!(run.ask(0, &Add(10, sequence, 0, 1)), ok(sequence)));
+    (100..200).for_each(|session| assert_eq!(run.by(2).ask(0, &Open(session)), opened()));
+    for session in 196..200 {
+        (1..=2).for_each(|sequence| assert_eq!(run.ask(0, &Add(session, sequence, 0, 0)), ok(3)));
+    }
+    run.restart(&limits);
+    assert_eq!(run.by(1).ask(0, &Add(10, 1, 0, 1)), ok(1), "the session is open and has its replies");
+    assert_eq!(run.ask(0, &Open(4)), Err(ProposeError::Forgotten), "its closed sessions stay closed");
 }

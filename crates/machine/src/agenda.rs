@@ -97,7 +97,12 @@ impl Agenda {
 
     /// Removes the empty indexes of a deleted machine.
     pub(crate) fn forget(&mut self, machine: &str) {
-        self.aged.retain(|(name, ..), _| **name != *machine);
+        let name: Arc<str> = machine.into();
+        let places = (Arc::clone(&name), 0, StateId(0))..=(name, u64::MAX, StateId(u16::MAX));
+        let places: Vec<_> = self.aged.range(places).map(|(place, _)| place.clone()).collect();
+        for place in places {
+            self.aged.remove(&place);
+        }
     }
 
     /// The instance that has been in one of `states` for the longest time. With `after`, the search continues after that instance.

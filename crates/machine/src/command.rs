@@ -13,7 +13,7 @@ use crate::hash::Hash;
 use crate::hooks::HookChange;
 use crate::levels::{CONTEXT_LEVEL, FEED_LEVEL};
 use crate::names::{ID_BYTES_MAX, check_id, check_name};
-use crate::principals::{self, AccessChange, PublicKey};
+use crate::principals::{self, AccessChange, PublicKey, Requester};
 use crate::signed::SignedProposal;
 use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_bytes};
 
@@ -24,8 +24,8 @@ pub const DEFINITION_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of steps in a transaction.
 pub const TRANSACTION_STEPS_MAX: usize = 128;
 
-/// The maximum size of a migration cursor, in bytes. The cursor consists of a timestamp and an instance id.
-const CURSOR_BYTES_MAX: usize = ID_BYTES_MAX + 32;
+/// The maximum size of a migration cursor, in bytes. The cursor consists of a version, a timestamp and an instance id.
+const CURSOR_BYTES_MAX: usize = ID_BYTES_MAX + 48;
 
 /// A command for the `Registry`, the replicated state machine that holds all machine definitions and their instances.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,8 +77,16 @@ pub enum Command {
         /// The cursor at which the previous `Migrate` command stopped; see [`Migrated::next`](crate::Migrated::next).
         after: Option<String>,
     },
-    /// Changes the table of principals. The cluster must have the feature level [`PRINCIPALS_LEVEL`](crate::PRINCIPALS_LEVEL).
+    /// Changes the table of principals unconditionally, for a program that embeds the registry. The cluster must have the feature level [`PRINCIPALS_LEVEL`](crate::PRINCIPALS_LEVEL).
     Access(AccessChange),
+    /// Changes the table of principals for a caller of the server. The change is refused if, when it is applied, the caller is no longer an
+    /// operator, or if it would lock out the caller or all operators.
+    AccessBy {
+        /// The change to apply.
+        change: AccessChange,
+        /// The caller, as the node that took the request has authenticated it.
+        requester: Requester,
+    },
     /// Changes a webhook. It needs the feature level [`FEED_LEVEL`](crate::FEED_LEVEL).
     Hook {
         /// The name of the hook.
@@ -118,8 +126,7 @@ pub struct Proposal {
     pub data: Option<String>,
     /// The expected state of the instance. If it differs, the proposal is rejected with `conflict`.
     pub expect: Expect,
-    /// The roles that the caller has for this machine. `None` if callers are not authenticated: then every caller has every role. Roles need the
-    /// feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// The roles that the caller has for this machine. `None` if callers are not authenticated: then every caller has every role.
     pub roles: Option<Vec<String>>,
 }
 
@@ -163,7 +170,7 @@ impl Command {
                 at_most("the cursor", after.as_ref().map_or(0, String::len), CURSOR_BYTES_MAX)
             }
             Command::Signed(signed) => signed.read().map(|_| ()),
-            Command::Access(change) => change.check(),
+            Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Hook { name, change } => change.check(name),
         }
     }
@@ -175,14 +182,16 @@ impl Command {
     pub(crate) fn level(&self) -> u16 {
         let is_new = match self {
             Command::Create { context, .. } => context.is_some(),
-            Command::Propose(proposal) => proposal.roles.is_some() || matches!(proposal.wish, Wish::Force(_)),
+            Command::Propose(proposal) => matches!(proposal.wish, Wish::Force(_)),
             Command::Take(_)
             | Command::Transact(_)
             | Command::Delete { .. }
             | Command::Drop { .. }
             | Command::Migrate { .. } => true,
             Command::Hook { .. } => return FEED_LEVEL,
-            Command::Define { .. } | Command::Signed(_) | Command::Access(_) => false,
+            Command::Define { .. } | Command::Signed(_) | Command::Access(_) | Command::AccessBy { .. } => {
+                false
+            }
         };
         if is_new { CONTEXT_LEVEL } else { 1 }
     }
@@ -331,18 +340,11 @@ impl Codec for Command {
                     writer.text(2, after);
                 }
             }
-            Command::Access(AccessChange::Add { name, principal }) => {
-                principals::encode(&mut Writer::new(out, KIND_ADD_PRINCIPAL), name, principal);
-            }
-            Command::Access(AccessChange::Revoke { name }) => {
-                Writer::new(out, KIND_REVOKE_PRINCIPAL).text(1, name);
-            }
-            Command::Access(AccessChange::Key { name, key }) => {
-                let mut writer = Writer::new(out, KIND_PRINCIPAL_KEY);
-                writer.text(1, name);
-                if let Some(key) = key {
-                    key.encode(&mut writer);
-                }
+            Command::Access(change) => encode_access(change, out),
+            Command::AccessBy { change, requester } => {
+                let mut encoded = Vec::new();
+                encode_access(change, &mut encoded);
+                requester.encode(Writer::new(out, KIND_ACCESS_BY).bytes(1, &encoded));
             }
             Command::Hook { name, change } => change.encode(&mut Writer::new(out, KIND_HOOK), name),
             Command::Signed(SignedProposal { text, signature }) => {
@@ -397,15 +399,15 @@ impl Codec for Command {
             KIND_MIGRATE => {
                 Command::Migrate { machine: fields.string(1)?, after: fields.optional_string(2)? }
             }
-            KIND_ADD_PRINCIPAL => {
-                let (name, principal) = principals::decode(&mut fields)?;
-                Command::Access(AccessChange::Add { name, principal })
+            KIND_ADD_PRINCIPAL | KIND_REVOKE_PRINCIPAL | KIND_PRINCIPAL_KEY => {
+                Command::Access(decode_access(kind, &mut fields)?)
             }
-            KIND_REVOKE_PRINCIPAL => Command::Access(AccessChange::Revoke { name: fields.string(1)? }),
-            KIND_PRINCIPAL_KEY => Command::Access(AccessChange::Key {
-                name: fields.string(1)?,
-                key: PublicKey::decode(&mut fields)?,
-            }),
+            KIND_ACCESS_BY => {
+                let (kind, mut encoded) = Fields::read(fields.bytes(1)?)?;
+                let change = decode_access(kind, &mut encoded)?;
+                encoded.end()?;
+                Command::AccessBy { change, requester: Requester::decode(&mut fields)? }
+            }
             KIND_HOOK => {
                 let (name, change) = HookChange::decode(&mut fields)?;
                 Command::Hook { name, change }
@@ -418,6 +420,37 @@ impl Codec for Command {
         };
         fields.end()?;
         Ok(command)
+    }
+}
+
+fn encode_access(change: &AccessChange, out: &mut Vec<u8>) {
+    match change {
+        AccessChange::Add { name, principal } => {
+            principals::encode(&mut Writer::new(out, KIND_ADD_PRINCIPAL), name, principal);
+        }
+        AccessChange::Revoke { name } => {
+            Writer::new(out, KIND_REVOKE_PRINCIPAL).text(1, name);
+        }
+        AccessChange::Key { name, key } => {
+            let mut writer = Writer::new(out, KIND_PRINCIPAL_KEY);
+            writer.text(1, name);
+            if let Some(key) = key {
+                key.encode(&mut writer);
+            }
+        }
+    }
+}
+
+fn decode_access(kind: u8, fields: &mut Fields<'_>) -> Result<AccessChange, DecodeError> {
+    match kind {
+        KIND_ADD_PRINCIPAL => {
+            principals::decode(fields).map(|(name, principal)| AccessChange::Add { name, principal })
+        }
+        KIND_REVOKE_PRINCIPAL => Ok(AccessChange::Revoke { name: fields.string(1)? }),
+        KIND_PRINCIPAL_KEY => {
+            Ok(AccessChange::Key { name: fields.string(1)?, key: PublicKey::decode(fields)? })
+        }
+        other => Err(fail(format!("command kind {other} is not a change of the principals"))),
     }
 }
 
@@ -471,3 +504,4 @@ const KIND_TRANSACT: u8 = 10;
 const KIND_DROP: u8 = 11;
 const KIND_MIGRATE: u8 = 12;
 const KIND_HOOK: u8 = 13;
+const KIND_ACCESS_BY: u8 = 14;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::data::{Data, Type};
 use crate::definition::Definition;
-use crate::expression::{Expression, Meter, Scope};
+use crate::expression::{Expression, Scope};
 use crate::instance::Instance;
 use crate::machine::Machine;
+use crate::meter::{ITEMS_PER_UNIT, LOOKUP_COST, Meter, SUGGESTION_COST};
 use crate::parse_expression::Names;
 
 /// A filter expression for instances: its text, and a cache of its parsed form for each version of the machine.
@@ -26,13 +27,18 @@ impl<'a> Condition<'a> {
         text: Option<&'a str>,
         machine: &Machine,
         now_ms: u64,
+        meter: &Meter,
     ) -> Result<Condition<'a>, String> {
         let mut versions = BTreeMap::new();
         if let Some(text) = text {
             let latest = machine.latest();
-            let (read_latest, mut places) = (read(text, latest), machine.all_places().into_iter());
+            let read_latest = read(text, latest, meter);
+            let fits = |(version, counts): (&u64, &Vec<u64>)| {
+                meter.charge(1 + counts.len() / ITEMS_PER_UNIT);
+                counts.iter().any(|count| *count > 0) && read(text, &machine.versions[version], meter).is_ok()
+            };
             if let Err(fault) = &read_latest
-                && !places.any(|(version, _)| read(text, &machine.versions[&version]).is_ok())
+                && !machine.counts.iter().rev().take_while(|_| !meter.is_exhausted()).any(fits)
             {
                 return Err(fault.clone());
             }
@@ -50,7 +56,8 @@ impl<'a> Condition<'a> {
         meter: &Meter,
     ) -> bool {
         let Some(text) = self.text else { return true };
-        let found = self.versions.entry(definition.version()).or_insert_with(|| read(text, definition).ok());
+        let found =
+            self.versions.entry(definition.version()).or_insert_with(|| read(text, definition, meter).ok());
         let scope = Scope {
             context: &instance.context,
             event: &[],
@@ -64,9 +71,11 @@ impl<'a> Condition<'a> {
     }
 }
 
-fn read(text: &str, definition: &Definition) -> Result<Expression, String> {
+fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, String> {
+    meter.charge(LOOKUP_COST + text.len());
     let names = Names { context: definition.context(), event: None };
     let condition = Expression::read(text, names).map_err(|mistake| {
+        meter.charge(SUGGESTION_COST * definition.context().len());
         let hint = mistake.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
         format!("{}, at character {}{hint}", mistake.what, mistake.start + 1)
     })?;

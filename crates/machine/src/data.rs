@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_replica::state_machine::DecodeError;
 
+use crate::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT};
 use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
 
 /// The value of a context field, a payload field or an expression.
@@ -122,6 +123,19 @@ impl Data {
                 _ => NUMBER_BYTES * items.len(),
             },
         }
+    }
+
+    /// The cost of [`Data::bytes`], which has to scan a list of strings.
+    pub(crate) fn size_cost(&self) -> usize {
+        match self {
+            Data::List(items) if self.kind() == Type::Texts => items.len() / ITEMS_PER_UNIT,
+            Data::Null | Data::Bool(_) | Data::Int(_) | Data::Text(_) | Data::List(_) => 0,
+        }
+    }
+
+    /// The cost of validating the value against a field, which may count the characters of a string.
+    pub(crate) fn check_cost(&self) -> usize {
+        if let Data::Text(text) = self { text.len() / COPY_BYTES_PER_UNIT } else { self.size_cost() }
     }
 
     pub(crate) fn to_json(&self) -> serde_json::Value {

@@ -1,62 +1,16 @@
 //! Expressions in guards, assignments and timeouts: a small subset of CEL (Common Expression Language). Types are checked when the definition is
 //! parsed. A result depends only on the instance, the payload and the log entry, so every node computes the same result.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use crate::data::{Data, Type};
+use crate::meter::Meter;
 use crate::parse_expression::{self, Mistake};
 
 /// The maximum size of an expression, and of each text that it computes, in bytes.
 pub(crate) const EXPRESSION_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of nested operations.
 pub(crate) const EXPRESSION_DEPTH_MAX: u32 = 32;
-/// The maximum evaluation cost of the expressions of one proposal; see `Meter`.
-const PROPOSAL_COST_MAX: usize = 10_000;
-/// The maximum evaluation cost of a command that handles many instances; see `Meter`.
-pub(crate) const COMMAND_COST_MAX: usize = 100_000;
-
-/// The remaining budget for evaluating the expressions of a command. Each operation costs 1, plus 1 for each 64 bytes that it reads. The budget is
-/// limited because all other commands wait during the evaluation.
-#[derive(Debug)]
-pub struct Meter {
-    max: usize,
-    left: Cell<usize>,
-}
-
-impl Default for Meter {
-    /// A meter with the evaluation budget of one proposal.
-    fn default() -> Meter {
-        Meter::new(PROPOSAL_COST_MAX)
-    }
-}
-
-impl Meter {
-    pub(crate) fn new(cost_max: usize) -> Meter {
-        Meter { max: cost_max, left: Cell::new(cost_max) }
-    }
-
-    /// Creates a separate evaluation budget for one step of a transaction. Afterwards, call [`Meter::pay_for`] to charge the step's cost to `self`.
-    pub(crate) fn part(&self) -> Meter {
-        Meter::new(PROPOSAL_COST_MAX.min(self.left.get()))
-    }
-
-    /// Subtracts `cost` from the budget. Returns false if the budget is used up.
-    pub(crate) fn pay(&self, cost: usize) -> bool {
-        let left = self.left.get();
-        self.left.set(left.saturating_sub(cost));
-        cost < left
-    }
-
-    /// Charges this meter for the evaluation cost that the meter `other` has counted. Returns false if this meter has no budget left.
-    pub(crate) fn pay_for(&self, other: &Meter) -> bool {
-        self.pay(other.max - other.left.get())
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.left.get() == 0
-    }
-}
 
 /// A parsed and type-checked expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -346,7 +300,7 @@ impl Evaluation<'_> {
 
     fn pay(&self, cost: usize, node: &Node) -> Result<(), NoValue> {
         let fail = NoValue { at: node.at, fault: ExpressionFault::Cost };
-        if self.scope.meter.pay(cost) { Ok(()) } else { Err(fail) }
+        if self.scope.meter.charge_expression(cost) { Ok(()) } else { Err(fail) }
     }
 }
 

@@ -1,11 +1,14 @@
 //! The declared fields of a context or of a payload, and the check of their values.
 
+use std::collections::BTreeMap;
+
 use serde_json::Map;
 
 use crate::data::{Data, Type};
 use crate::diagnostic::Report;
 use crate::keys::{FIELD_KEYS, check_keys};
 use crate::members::{find, object, string, wrong_kind};
+use crate::meter::{FIELD_COST, JSON_BYTES_PER_UNIT, Meter, SUGGESTION_COST};
 use crate::suggest::did_you_mean;
 use crate::value::{Member, Value, member};
 use crate::wording::join;
@@ -154,22 +157,39 @@ pub(crate) fn to_value(fields: &[Field]) -> Value {
     Value::Object(fields.iter().map(|field| member(&field.name, field.to_value())).collect())
 }
 
+/// A parsed JSON object. A member is `None` if no field could hold its value.
+pub(crate) type Object = BTreeMap<String, Option<Data>>;
+
+/// Parses a JSON object; `None` stands for `{}`.
+pub(crate) fn parse_object(text: Option<&str>, meter: &Meter) -> Result<Object, Misfit> {
+    let Some(text) = text else { return Ok(Object::new()) };
+    meter.charge(text.len() / JSON_BYTES_PER_UNIT);
+    // This error is only a fallback: `Command::check` has already verified that the text is a JSON object.
+    let no_object = |_| Misfit { field: String::new(), fault: FieldFault::Type, wanted: None };
+    let object: Map<String, serde_json::Value> = serde_json::from_str(text).map_err(no_object)?;
+    Ok(object.into_iter().map(|(name, value)| (name, Data::from_json(&value))).collect())
+}
+
+/// The position of the field `name` in `fields`, which are sorted by name.
+pub(crate) fn position(fields: &[Field], name: &str) -> Option<usize> {
+    fields.binary_search_by(|field| field.name.as_str().cmp(name)).ok()
+}
+
 /// Reads the values of `fields` from a JSON object and fills in defaults. Fails at the first unknown, missing or invalid field.
-pub(crate) fn read_values(
-    fields: &[Field],
-    object: &Map<String, serde_json::Value>,
-) -> Result<Vec<Data>, Misfit> {
-    let is_known = |name: &&String| fields.iter().any(|field| field.name == **name);
-    if let Some(unknown) = object.keys().find(|name| !is_known(name)) {
+pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> Result<Vec<Data>, Misfit> {
+    meter.charge(FIELD_COST * fields.len());
+    if let Some(unknown) = object.keys().find(|name| position(fields, name).is_none()) {
+        meter.charge(SUGGESTION_COST * fields.len());
         let close = did_you_mean(unknown, fields.iter().map(|field| field.name.as_str()));
         let (field, wanted) = (unknown.chars().take(NAME_CHARS_MAX).collect(), close.map(str::to_owned));
         return Err(Misfit { field, fault: FieldFault::Unknown, wanted });
     }
     let value = |field: &Field| {
         let value = match object.get(&field.name) {
-            Some(value) => Data::from_json(value).ok_or_else(|| field.misfit(FieldFault::Type))?,
+            Some(value) => value.clone().ok_or_else(|| field.misfit(FieldFault::Type))?,
             None => field.default.clone().ok_or_else(|| field.misfit(FieldFault::Missing))?,
         };
+        meter.charge(value.check_cost());
         field.check(&value).map_err(|fault| field.misfit(fault))?;
         Ok(value)
     };
@@ -179,15 +199,21 @@ pub(crate) fn read_values(
 
 /// Returns an error that names the largest field if all values together exceed `CONTEXT_BYTES_MAX`.
 pub(crate) fn check_size(fields: &[Field], values: &[Data]) -> Option<Misfit> {
-    let is_large = bytes(values) > CONTEXT_BYTES_MAX;
-    let (largest, _) =
-        fields.iter().zip(values).max_by_key(|(_, value)| value.bytes()).filter(|_| is_large)?;
+    if bytes(values) <= CONTEXT_BYTES_MAX {
+        return None;
+    }
+    let (largest, _) = fields.iter().zip(values).max_by_key(|(_, value)| value.bytes())?;
     Some(largest.misfit(FieldFault::TooMuch))
 }
 
 /// The total size of `values`, in bytes.
 pub(crate) fn bytes(values: &[Data]) -> usize {
     values.iter().map(Data::bytes).sum()
+}
+
+/// The cost of [`bytes`].
+pub(crate) fn size_cost(values: &[Data]) -> usize {
+    values.iter().map(Data::size_cost).sum()
 }
 
 /// In error messages, the name of an unknown field is cut to this number of characters.

@@ -10,10 +10,14 @@ use crate::command::Wish;
 use crate::data::Data;
 use crate::definition::{Definition, Reaction, StateId, Transition};
 use crate::draft::TimeLimit;
-use crate::expression::{Meter, Scope};
-use crate::fields::{FieldFault, Misfit, check_size, read_values};
+use crate::expression::Scope;
+use crate::fields::{self, check_size};
 use crate::instance::{Deadline, Instance, Step};
 use crate::machine::Machine;
+use crate::meter::{
+    COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT, LOOKUP_COST, Meter, TRANSITION_COST,
+};
+use crate::payload::Payload;
 use crate::reason::{Reason, ValueOf};
 use crate::suggest::did_you_mean;
 use crate::transitions::TIMEOUT_MS_MAX;
@@ -86,7 +90,7 @@ pub enum Decision {
     },
 }
 
-/// Decides the effect of a proposal. `data` is the payload of the event, as a JSON object.
+/// Decides the effect of a proposal.
 ///
 /// The first check that fails gives the reason for the rejection. `expect` is checked first, so that a caller with an outdated view of the instance
 /// always gets `conflict`. Next, the event must exist. Last come the payload, the roles, the guard and the new context.
@@ -94,7 +98,7 @@ pub fn fire(
     definition: &Definition,
     subject: &Subject<'_>,
     wish: &Wish,
-    data: Option<&str>,
+    data: &Payload<'_>,
     expect: &Expect,
 ) -> Decision {
     let state = definition.state_name(subject.state);
@@ -120,7 +124,7 @@ fn fire_event(
     definition: &Definition,
     subject: &Subject<'_>,
     name: &str,
-    data: Option<&str>,
+    data: &Payload<'_>,
 ) -> Result<Decision, Reason> {
     let state = || definition.state_name(subject.state).to_owned();
     let Some(event) = definition.event(name) else {
@@ -129,7 +133,7 @@ fn fire_event(
     };
     match definition.reaction(subject.state, event) {
         Some(Reaction::Go(all)) => {
-            let step = choose(definition, subject, event, all, data)?;
+            let step = choose(definition, subject, event, all.iter(), data)?;
             Ok(Decision::Go { event: Some(event), step })
         }
         Some(Reaction::Ignore) => Ok(Decision::Ignore { event }),
@@ -144,28 +148,30 @@ fn fire_to(
     definition: &Definition,
     subject: &Subject<'_>,
     name: &str,
-    data: Option<&str>,
+    data: &Payload<'_>,
 ) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| unknown_state(definition, name))?;
     let mut failure = None;
+    subject.meter.charge(definition.event_count() / 4);
     for (event, reaction) in definition.reactions(subject.state) {
         let Reaction::Go(all) = reaction else { continue };
-        if !all.iter().any(|transition| transition.target == to) {
+        let leading_there = all.iter().filter(|transition| transition.target == to);
+        if leading_there.clone().next().is_none() {
             continue;
         }
-        match choose(definition, subject, event, all, data) {
+        if subject.meter.is_exhausted() {
+            return Err(Reason::OverBudget);
+        }
+        let refusal = match choose(definition, subject, event, all.iter(), data) {
             Ok(step) if step.to == to => return Ok(Decision::Go { event: Some(event), step }),
             // The event has several transitions, and the selected one does not lead to the requested state `to`. Evaluate only the transitions that
             // lead to `to`, to get a reason for the rejection.
-            Ok(_) => {
-                let here = all.iter().filter(|transition| transition.target == to).cloned();
-                let here = choose(definition, subject, event, &here.collect::<Vec<_>>(), data);
-                failure = failure.or(here.err());
-            }
-            Err(reason) => {
-                failure.get_or_insert(reason);
-            }
-        }
+            Ok(_) => choose(definition, subject, event, leading_there, data).err(),
+            // It is unknown whether this event is possible, so trying the next one could choose the wrong event.
+            Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+            Err(reason) => Some(reason),
+        };
+        failure = failure.or(refusal);
     }
     let state = definition.state_name(subject.state).to_owned();
     Err(failure.unwrap_or_else(|| {
@@ -194,18 +200,16 @@ pub(crate) fn unknown_state(definition: &Definition, name: &str) -> Reason {
 
 /// Chooses the first permitted transition. A transition is permitted if the caller has a required role, the guard is true, and the target state has
 /// room for the instance. If no transition is permitted, returns why the first transition was refused.
-fn choose(
+fn choose<'a>(
     definition: &Definition,
     subject: &Subject<'_>,
     event: u16,
-    all: &[Transition],
-    data: Option<&str>,
+    all: impl Iterator<Item = &'a Transition>,
+    data: &Payload<'_>,
 ) -> Result<Step, Reason> {
-    let payload = match definition.payload(event) {
-        Some(fields) => payload(fields, data)?,
-        None => Vec::new(),
-    };
-    let scope = scope(definition, subject, &payload);
+    subject.meter.charge(LOOKUP_COST);
+    let payload = data.values(definition, event, subject.meter)?;
+    let scope = scope(definition, subject, payload.as_deref().unwrap_or_default());
     let mut failure = None;
     for transition in all {
         match permit(definition, subject, &scope, event, transition) {
@@ -231,12 +235,11 @@ pub(crate) fn never(
     definition: &Definition,
     event: u16,
     all: &[Transition],
-    data: Option<&str>,
+    data: &Payload<'_>,
     roles: Option<&[String]>,
+    meter: &Meter,
 ) -> Option<Reason> {
-    if let Some(fields) = definition.payload(event)
-        && let Err(reason) = payload(fields, data)
-    {
+    if let Err(reason) = data.values(definition, event, meter) {
         return Some(reason);
     }
     let refusals = all.iter().map(|transition| lacks_role(definition, event, transition, roles));
@@ -255,14 +258,6 @@ fn lacks_role(
     (!may).then(|| Reason::Role { event: event(), roles: transition.roles.join(", ") })
 }
 
-fn payload(fields: &[crate::fields::Field], data: Option<&str>) -> Result<Vec<Data>, Reason> {
-    let invalid = |misfit| Reason::Value { of: ValueOf::Payload, misfit };
-    let object = serde_json::from_str(data.unwrap_or("{}"));
-    // This error is only a fallback: `Command::check` has already verified that the data is a JSON object.
-    let no_object = |_| invalid(Misfit { field: String::new(), fault: FieldFault::Type, wanted: None });
-    read_values(fields, &object.map_err(no_object)?).map_err(invalid)
-}
-
 fn scope<'a>(definition: &'a Definition, subject: &Subject<'a>, event: &'a [Data]) -> Scope<'a> {
     let Subject { id, state, context, actor, now_ms, meter, .. } = *subject;
     Scope { context, event, state: definition.state_name(state), id, actor, now_ms, meter }
@@ -275,6 +270,9 @@ fn permit(
     event: u16,
     transition: &Transition,
 ) -> Result<(), Reason> {
+    // A refusal copies the names of the roles or the text of the guard.
+    let guard_bytes = transition.guard.as_ref().map_or(0, |guard| guard.text.len());
+    subject.meter.charge(TRANSITION_COST + transition.roles.len() + guard_bytes / COPY_BYTES_PER_UNIT);
     if let Some(reason) = lacks_role(definition, event, transition, subject.roles) {
         return Err(reason);
     }
@@ -292,10 +290,17 @@ fn permit(
 /// Checks that the target state of `step` has room for the instance, if that state limits its number of instances.
 fn has_room(definition: &Definition, subject: &Subject<'_>, step: &Step) -> Result<(), Reason> {
     let context = step.context.as_deref().unwrap_or(subject.context);
+    subject.meter.charge(group_cost(definition, step.to, context));
     // Skip the limit check if the instance stays in the same state and the same `limit.per` group: the number of instances does not grow.
     let stays = step.to == subject.state
         && definition.limit(step.to, context) == definition.limit(subject.state, subject.context);
     if stays { Ok(()) } else { admit(definition, &Subject { state: step.to, context, ..*subject }) }
+}
+
+/// The cost of comparing or looking up the `limit.per` value of an instance in `state`.
+pub(crate) fn group_cost(definition: &Definition, state: StateId, context: &[Data]) -> usize {
+    let group = definition.limit(state, context).and_then(|(_, group)| group);
+    group.map_or(0, |group| LOOKUP_COST + group.bytes() / JSON_BYTES_PER_UNIT)
 }
 
 /// Checks that the state `subject.state` can accept one more instance without exceeding its instance limit.
@@ -326,9 +331,11 @@ fn assign(
     }
     let invalid = |misfit| Reason::Value { of: ValueOf::Assignment, misfit };
     let mut context = subject.context.to_vec();
+    subject.meter.charge(context.len() / ITEMS_PER_UNIT + fields::size_cost(&context));
     for (place, value) in &transition.assign {
         let value = value.optional_value(scope).map_err(|fault| Reason::no_value(value, fault))?;
         let field = &definition.context()[*place];
+        subject.meter.charge(value.check_cost());
         field.check(&value).map_err(|fault| invalid(field.misfit(fault)))?;
         context[*place] = value;
     }

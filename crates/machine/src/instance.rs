@@ -27,6 +27,8 @@ pub(crate) struct Instance {
     pub(crate) created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since 1970.
     pub(crate) since_ms: u64,
+    /// The time from which the timeout or retention period counts. It differs from `since_ms` only if a migration started the timer.
+    pub(crate) timer_ms: u64,
     /// The values of the fields that the definition declares.
     pub(crate) context: Box<[Data]>,
     /// The time at which the instance must leave its state, in milliseconds since 1970.
@@ -48,6 +50,14 @@ pub struct Step {
     /// The context after the transition; `None` if it is unchanged.
     pub(crate) context: Option<Vec<Data>>,
     pub(crate) deadline: Deadline,
+}
+
+/// The parts of an [`Instance`] that a migration changes.
+pub(crate) struct MigratingInstance {
+    pub(crate) state: StateId,
+    pub(crate) context: Box<[Data]>,
+    pub(crate) timer_ms: u64,
+    pub(crate) deadline_ms: Option<u64>,
 }
 
 /// The time at which an instance must leave its state.
@@ -218,6 +228,7 @@ impl Instance {
             revision: 1,
             created_ms,
             since_ms: created_ms,
+            timer_ms: created_ms,
             context: context.into(),
             deadline_ms,
             moves: VecDeque::from([creation]),
@@ -246,7 +257,7 @@ impl Instance {
             self.context = context.into();
         }
         if let Deadline::New(deadline_ms) = deadline {
-            (self.deadline_ms, self.since_ms) = (deadline_ms, stamp.time_ms);
+            (self.deadline_ms, self.since_ms, self.timer_ms) = (deadline_ms, stamp.time_ms, stamp.time_ms);
         }
         let from = std::mem::replace(&mut self.state, to);
         self.record(cause, from, stamp, limits);
@@ -256,11 +267,12 @@ impl Instance {
     pub(crate) fn migrate(
         &mut self,
         version: u64,
-        (state, context, deadline_ms): (StateId, Box<[Data]>, Option<u64>),
+        MigratingInstance { state, context, timer_ms, deadline_ms }: MigratingInstance,
         stamp: Stamp,
         limits: &Limits,
     ) {
-        (self.version, self.state, self.context, self.deadline_ms) = (version, state, context, deadline_ms);
+        (self.version, self.state, self.context) = (version, state, context);
+        (self.timer_ms, self.deadline_ms) = (timer_ms, deadline_ms);
         self.record(Cause::Migration, state, stamp, limits);
     }
 

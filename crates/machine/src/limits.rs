@@ -5,7 +5,8 @@
 pub struct Limits {
     /// The maximum number of definitions; each version counts. Further definitions are refused.
     pub definitions_max: usize,
-    /// The maximum number of instances. Further creations are rejected with `limit_reached`.
+    /// The maximum number of instances. Further creations are rejected with `limit_reached`, except that machines with few instances may
+    /// exceed this limit and `bytes_max` by a tenth.
     pub instances_max: u64,
     /// The maximum estimated memory of all instances and definitions, in bytes. Above it, new instances and definitions are refused, but existing
     /// instances can still make transitions.
@@ -20,6 +21,14 @@ pub struct Limits {
     pub history_bytes_per_instance_max: usize,
     /// The maximum estimated memory of the feed, in bytes. Above it, the oldest events are removed.
     pub feed_bytes_max: usize,
+}
+
+impl Limits {
+    /// The value of `limit` (`instances_max` or `bytes_max`) for a machine that has `instances` instances. Small machines may exceed a limit by a
+    /// tenth, so that a machine that fills the cluster does not stop them. A machine is small below 1/10,000 of `instances_max`.
+    pub(crate) fn with_reserve(&self, limit: u64, instances: u64) -> u64 {
+        if instances < self.instances_max / 10_000 { limit.saturating_add(limit / 10) } else { limit }
+    }
 }
 
 impl Default for Limits {

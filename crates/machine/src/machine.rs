@@ -18,6 +18,8 @@ pub(crate) struct Machine {
     pub(crate) instances: SharedMap<Arc<Instance>>,
     /// For each version, the number of instances in each state. Invariant: the numbers match the content of `instances`.
     pub(crate) counts: BTreeMap<u64, Vec<u64>>,
+    /// `counts` summed over all versions by state name, so that checking a limit does not depend on the number of versions.
+    totals: BTreeMap<Arc<str>, u64>,
 }
 
 impl Machine {
@@ -43,8 +45,7 @@ impl Machine {
 
     /// Counts the instances whose current state has the name `state`. The count covers all versions of this machine's definition.
     pub(crate) fn count_in(&self, state: &str) -> u64 {
-        let places = self.places(state).into_iter();
-        places.map(|(version, state)| self.counts[&version][usize::from(state.0)]).sum()
+        self.totals.get(state).copied().unwrap_or(0)
     }
 
     /// Adds `change` to the counter of instances that have the given version and state.
@@ -54,7 +55,11 @@ impl Machine {
             .get_mut(&version)
             .expect("each version has its counts from the day it is put in force");
         let count = &mut states[usize::from(state.0)];
-        *count =
-            count.checked_add_signed(change).expect("an instance leaves a state only after it entered it");
+        let total = self.totals.entry(self.versions[&version].shared_state(state)).or_default();
+        for count in [count, total] {
+            *count = count
+                .checked_add_signed(change)
+                .expect("an instance leaves a state only after it entered it");
+        }
     }
 }

@@ -8,16 +8,18 @@ use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::Context;
 
+use crate::agenda::Aged;
 use crate::data::Data;
 use crate::definition::{Definition, StateId};
-use crate::draft::Migration;
-use crate::expression::{COMMAND_COST_MAX, Meter, Scope};
+use crate::draft::{Migration, TimeLimit};
+use crate::expression::Scope;
 use crate::fields::{self, Field, FieldFault, check_size};
-use crate::fire::{Subject, deadline_or_now};
-use crate::instance::{Extra, Instance, Stamp};
+use crate::fire::{Subject, deadline, deadline_or_now};
+use crate::instance::{Extra, Instance, MigratingInstance, Stamp};
 use crate::keys::{MIGRATION_KEYS, check_keys};
 use crate::machine::Machine;
 use crate::members::{find, object, string};
+use crate::meter::{FIELD_COST, ITEMS_PER_UNIT, LOOKUP_COST, Meter, VERSION_COST};
 use crate::parse_expression::Names;
 use crate::query::{QueryError, read_aged, write_aged};
 use crate::reason::{Reason, ValueOf};
@@ -66,25 +68,35 @@ impl States<'_, '_> {
     }
 }
 
-/// The state, context and deadline of an instance during a migration.
-type Traveller = (StateId, Box<[Data]>, Option<u64>);
+/// The targets of `migrate.from`: for a version, the newest version that names it.
+type Shortcuts = BTreeMap<u64, u64>;
 
 impl Machine {
+    fn shortcuts(&self) -> Shortcuts {
+        let all = self
+            .versions
+            .iter()
+            .filter_map(|(version, definition)| Some((definition.migration()?.from, *version)));
+        let mut shortcuts = Shortcuts::new();
+        shortcuts.extend(all.filter(|(from, to)| from < to));
+        shortcuts
+    }
+
     /// Returns the chain of definitions through which an instance migrates from `version` to the newest version. From a version `v`, the chain jumps
     /// to the newest definition with `migrate.from = v`. If there is none, it continues with the next higher version.
-    fn way(&self, mut version: u64) -> Vec<&Arc<Definition>> {
+    fn way<'a>(
+        &'a self,
+        shortcuts: &'a Shortcuts,
+        mut version: u64,
+    ) -> impl Iterator<Item = &'a Arc<Definition>> {
         let latest = self.latest().version();
-        let mut way = Vec::new();
-        while version < latest {
-            let mut later = self.versions.range(version + 1..).map(|(_, definition)| definition);
-            let names = |definition: &&Arc<Definition>| {
-                definition.migration().is_some_and(|migration| migration.from == version)
-            };
-            let next = later.clone().rfind(names).or_else(|| later.next()).expect("there is a newer version");
+        std::iter::from_fn(move || {
+            let lowest =
+                (version < latest).then(|| shortcuts.get(&version).copied().unwrap_or(version + 1))?;
+            let (_, next) = self.versions.range(lowest..).next()?;
             version = next.version();
-            way.push(next);
-        }
-        way
+            Some(next)
+        })
     }
 
     /// The (version, state) pairs that have instances, except those of the newest version.
@@ -102,17 +114,18 @@ impl Registry {
     /// If the machine does not exist.
     pub fn migration(&self, machine: &str, now_ms: u64) -> Result<MigrationPlan, QueryError> {
         let found = self.machine(machine)?;
-        let work = Meter::new(COMMAND_COST_MAX);
+        let (shortcuts, meter) = (found.shortcuts(), Meter::default());
         let row = |(version, state): (u64, StateId)| {
             let old = &found.versions[&version];
             let (mut name, mut fault, mut before) = (old.state_name(state), None, old);
-            for next in found.way(version) {
+            for next in found.way(&shortcuts, version) {
                 name = next.counterpart(before, name);
                 fault = fault.or_else(|| next.obstacle(before, name));
                 before = next;
             }
             let to = fault.is_none().then(|| name.to_owned());
-            let fault = fault.or_else(|| self.try_to_move(found, (version, state), now_ms, &work));
+            let fault =
+                fault.or_else(|| self.try_to_move(found, &shortcuts, (version, state), now_ms, &meter));
             MigrationRow {
                 version,
                 state: old.state_name(state).to_owned(),
@@ -125,21 +138,19 @@ impl Registry {
         Ok(MigrationPlan { machine: machine.to_owned(), version: found.latest().version(), rows })
     }
 
-    /// Dry run: tries to migrate the instances with the given version and state, until the budget `work` is used up. Returns the first failure.
+    /// Dry run: tries to migrate the instances with the given version and state, until the budget is spent. Returns the first failure.
     fn try_to_move(
         &self,
         machine: &Machine,
+        shortcuts: &Shortcuts,
         place: (u64, StateId),
         now_ms: u64,
-        work: &Meter,
+        meter: &Meter,
     ) -> Option<String> {
         let (name, mut last) = (machine.latest().shared_name(), None);
-        while work.pay(1) {
+        while !meter.is_exhausted() {
             let (_, id) = last.insert(self.agenda.oldest(&name, &[place], last.as_ref())?.clone());
-            let (instance, meter) = (machine.instances.get(id)?, Meter::default());
-            let travelled = travel(machine, id, instance, now_ms, &meter);
-            work.pay_for(&meter);
-            if let Err(reason) = travelled {
+            if let Err(reason) = travel(machine, shortcuts, id, machine.instances.get(id)?, now_ms, meter) {
                 return Some(format!("{id}: {}", reason.detail()));
             }
         }
@@ -148,71 +159,120 @@ impl Registry {
 
     /// Checks the state renames in `migrate.states`: each old name must be a state of the old version. Returns the first unknown name and the old
     /// version's number.
-    pub fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
+    pub(crate) fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
         let migration = definition.migration()?;
         let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;
         let unknown = migration.states.keys().find(|state| old.state(state).is_none())?;
         Some((unknown.clone(), migration.from))
     }
 
-    /// Migrates one batch of instances to the newest version. Instances that entered their state earliest come first.
-    /// `after` is the cursor that the previous batch returned.
-    pub(crate) fn migrate(&mut self, context: &Context, name: &str, after: Option<&str>) -> Reply {
+    /// Migrates one batch of instances to the newest version: version by version, and within a version in the order in which the instances entered
+    /// their states. `after` is the cursor that the previous batch returned.
+    pub(crate) fn migrate(
+        &mut self,
+        context: &Context,
+        name: &str,
+        after: Option<&str>,
+        meter: &Meter,
+    ) -> Reply {
         let Some(machine) = self.machines.get(name) else { return self.unknown_machine(context, name) };
-        let (name, version, places) =
-            (machine.latest().shared_name(), machine.latest().version(), machine.old_places());
+        let (name, latest, shortcuts) =
+            (machine.latest().shared_name(), machine.latest().version(), machine.shortcuts());
+        meter.charge(VERSION_COST * machine.versions.len());
         let (index, term) = (context.entry.index.0, context.entry.term.0);
-        let mut reply = Migrated { version, moved: 0, failed: 0, failure: None, next: None, index, term };
-        let (mut last, work) = (after.and_then(read_aged), Meter::new(COMMAND_COST_MAX));
-        for looked_at in 0.. {
-            let Some(oldest) = self.agenda.oldest(&name, &places, last.as_ref()).cloned() else { break };
-            if looked_at == MOVES_MAX || work.is_empty() {
-                reply.next = last.as_ref().map(write_aged);
+        let mut reply =
+            Migrated { version: latest, moved: 0, failed: 0, failure: None, next: None, index, term };
+        let (first, resume) = after.and_then(read_cursor).unwrap_or_default();
+        let versions: Vec<u64> =
+            machine.versions.keys().copied().filter(|version| (first..latest).contains(version)).collect();
+        let mut looked_at = 0;
+        'batch: for version in versions {
+            let mut last = resume.clone().filter(|_| version == first);
+            if meter.is_exhausted() {
+                reply.next = Some(write_cursor(version, last.as_ref()));
                 break;
             }
-            let (_, id) = last.insert(oldest);
-            work.pay_for(&self.time_out(context, &name, id));
             let machine = &self.machines[&name];
-            // The instance may be gone: `time_out` above deletes an instance whose retention time in a final state has expired.
-            let Some(instance) = machine.instances.get(id) else { continue };
-            let meter = Meter::default();
-            let travelled = travel(machine, id, instance, context.timestamp_ms, &meter);
-            work.pay_for(&meter);
-            match travelled {
-                Ok(traveller) => {
-                    let stamp = Stamp::with(context, Extra::default());
-                    self.change(&name, id, |instance, limits| {
-                        instance.migrate(version, traveller, stamp, limits);
-                    });
-                    reply.moved += 1;
+            meter.charge(machine.versions[&version].state_count() / ITEMS_PER_UNIT);
+            let places = machine.places_of(version);
+            while let Some(oldest) = self.agenda.oldest(&name, &places, last.as_ref()).cloned() {
+                if looked_at == MOVES_MAX || meter.is_exhausted() {
+                    reply.next = Some(write_cursor(version, last.as_ref()));
+                    break 'batch;
                 }
-                Err(reason) => {
-                    reply.failed += 1;
-                    let instance = Some(state_of(machine.definition_of(instance), instance));
-                    let rejected = Rejected { reason, instance, index, term };
-                    reply.failure.get_or_insert_with(|| (id.to_string(), rejected));
-                }
+                looked_at += 1;
+                meter.charge(places.len());
+                let (_, id) = last.insert(oldest);
+                self.migrate_instance(context, (&name, id), &shortcuts, &mut reply, meter);
             }
         }
         Reply::Migrated(reply)
     }
+
+    /// Migrates one instance, and counts the result in `reply`.
+    fn migrate_instance(
+        &mut self,
+        context: &Context,
+        (name, id): (&Arc<str>, &str),
+        shortcuts: &Shortcuts,
+        reply: &mut Migrated,
+        meter: &Meter,
+    ) {
+        self.time_out(context, name, id, meter);
+        let machine = &self.machines[name];
+        // The instance may be gone: `time_out` above deletes an instance whose retention time in a final state has expired.
+        let Some(instance) = machine.instances.get(id) else { return };
+        match travel(machine, shortcuts, id, instance, context.timestamp_ms, meter) {
+            Ok(migrating) => {
+                let stamp = Stamp::with(context, Extra::default());
+                self.change(name, id, meter, |instance, limits| {
+                    instance.migrate(reply.version, migrating, stamp, limits);
+                });
+                reply.moved += 1;
+            }
+            Err(reason) => {
+                reply.failed += 1;
+                let instance = Some(state_of(machine.definition_of(instance), instance));
+                let rejected = Rejected { reason, instance, index: reply.index, term: reply.term };
+                reply.failure.get_or_insert_with(|| (id.to_owned(), rejected));
+            }
+        }
+    }
+}
+
+/// A cursor names a version, and the last instance of that version that was tried, if any.
+fn write_cursor(version: u64, last: Option<&Aged>) -> String {
+    format!("{version} {}", last.map(write_aged).unwrap_or_default())
+}
+
+fn read_cursor(cursor: &str) -> Option<(u64, Option<Aged>)> {
+    let (version, last) = cursor.split_once(' ')?;
+    Some((version.parse().ok()?, read_aged(last)))
 }
 
 /// Computes the state, context and deadline that the instance would have after a migration to the newest version.
 fn travel(
     machine: &Machine,
+    shortcuts: &Shortcuts,
     id: &str,
     instance: &Instance,
     now_ms: u64,
     meter: &Meter,
-) -> Result<Traveller, Reason> {
-    let mut traveller = (instance.state, instance.context.clone(), instance.deadline_ms);
+) -> Result<MigratingInstance, Reason> {
+    let Instance { state, timer_ms, deadline_ms, .. } = *instance;
+    let start = MigratingInstance { state, context: instance.context.clone(), timer_ms, deadline_ms };
     let mut before = machine.definition_of(instance);
-    for next in machine.way(instance.version) {
-        traveller = next.take_over(before, traveller, id, now_ms, meter)?;
-        before = next;
-    }
-    Ok(traveller)
+    // The chain of versions has a budget of its own, so that an instance does not fail because of its position in the batch.
+    let own = Meter::default();
+    let migrated = machine.way(shortcuts, instance.version).try_fold(start, |migrating, next| {
+        if own.is_exhausted() {
+            return Err(Reason::OverBudget);
+        }
+        let old = std::mem::replace(&mut before, next);
+        next.take_over(old, migrating, id, now_ms, &own)
+    });
+    meter.charge(own.spent());
+    migrated
 }
 
 impl Definition {
@@ -250,17 +310,20 @@ impl Definition {
     fn take_over(
         &self,
         old: &Definition,
-        (state, values, deadline_ms): Traveller,
+        migrating: MigratingInstance,
         id: &str,
         now_ms: u64,
         meter: &Meter,
-    ) -> Result<Traveller, Reason> {
+    ) -> Result<MigratingInstance, Reason> {
+        let MigratingInstance { state, context: values, timer_ms, deadline_ms } = migrating;
+        meter.charge(LOOKUP_COST);
         let name = old.state_name(state);
         let target = self.counterpart(old, name);
         let to =
             self.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned(), close: None })?;
         let value_of = |field: &Field| {
-            let place = old.context().iter().position(|known| known.name == field.name);
+            let place = fields::position(old.context(), &field.name);
+            meter.charge(FIELD_COST + place.map_or(0, |place| values[place].check_cost()));
             let value = place.map(|place| &values[place]).filter(|value| field.check(value).is_ok());
             value.or(field.default.as_ref()).cloned()
         };
@@ -273,33 +336,43 @@ impl Definition {
         let value = |(place, field): (usize, &Field)| {
             let misfit = |fault| Reason::Value { of: ValueOf::Migration, misfit: field.misfit(fault) };
             let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == place) else {
-                let is_same = |known: &Field| known.name == field.name && known.kind == field.kind;
-                let place = old.context().iter().position(is_same);
+                let place = fields::position(old.context(), &field.name);
+                let place = place.filter(|place| old.context()[*place].kind == field.kind);
                 if let Some(place) = place.filter(|place| values[*place] != Data::Null) {
+                    meter.charge(FIELD_COST + values[place].check_cost());
                     // If the old value is invalid in the new version, fail instead of silently using the default.
                     return field.check(&values[place]).map(|()| values[place].clone()).map_err(misfit);
                 }
                 return value_of(field).ok_or_else(|| misfit(FieldFault::Missing));
             };
             let value = value.optional_value(&scope).map_err(|fault| Reason::no_value(value, fault))?;
+            meter.charge(value.check_cost());
             field.check(&value).map_err(misfit)?;
             Ok(value)
         };
         let context =
             self.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
+        meter.charge(fields::size_cost(&context));
         if let Some(misfit) = check_size(self.context(), &context) {
             return Err(Reason::Value { of: ValueOf::Migration, misfit });
         }
-        // A migration does not restart a running timeout: the instance keeps its deadline.
-        let goes_on = old.timeout(state).is_some()
-            && self.timeout(to).is_some()
-            && old.is_final(state) == self.is_final(to);
-        let deadline_ms = if goes_on && !planted::is(Bug::MigrationRestartsTimeouts) {
-            deadline_ms
-        } else {
-            let subject = Subject { id, context: &context, now_ms, ..Subject::at(to, 0, meter) };
-            deadline_or_now(self, &subject)
+        // A migration does not restart a running timer, but the new version decides how long it lasts.
+        let was_running = old.is_final(state) || old.timeout(state).is_some();
+        let continues = was_running
+            && old.is_final(state) == self.is_final(to)
+            && !planted::is(Bug::MigrationRestartsTimeouts);
+        let timer_ms = if continues { timer_ms } else { now_ms };
+        let subject = Subject { id, context: &context, now_ms: timer_ms, ..Subject::at(to, 0, meter) };
+        let deadline_ms = match (old.timeout(state), self.timeout(to)) {
+            _ if !continues => deadline_or_now(self, &subject),
+            // The context may have changed since the timer started, so evaluating the same expression again could move the deadline.
+            (Some((TimeLimit::Computed(before), _)), Some((TimeLimit::Computed(after), _)))
+                if before.text == after.text && assign.is_empty() =>
+            {
+                deadline_ms
+            }
+            _ => deadline(self, &subject).map_or(deadline_ms, |at_ms| at_ms.map(|at_ms| at_ms.max(now_ms))),
         };
-        Ok((to, context, deadline_ms))
+        Ok(MigratingInstance { state: to, context, timer_ms, deadline_ms })
     }
 }

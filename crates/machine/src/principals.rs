@@ -76,6 +76,44 @@ pub enum AccessChange {
     },
 }
 
+/// The caller that asks for an [`AccessChange`]. It carries everything that depends on the settings of a node, so that all nodes decide alike.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Requester {
+    /// The caller's name, if its role comes from the table of principals. `None` for nodes and for operators that the settings name.
+    pub name: Option<String>,
+    /// The SHA-256 of the caller's token. `None` for a certificate.
+    pub token: Option<Hash>,
+    /// Whether the settings name an operator (`access.operators`). If so, the table does not need one.
+    pub has_static_operator: bool,
+}
+
+impl Requester {
+    /// Writes the requester as the fields 2 to 4.
+    pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
+        writer.number(2, u64::from(self.has_static_operator));
+        if let Some(name) = &self.name {
+            writer.text(3, name);
+        }
+        if let Some(token) = self.token {
+            writer.bytes(4, &token.0);
+        }
+    }
+
+    pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Requester, DecodeError> {
+        Ok(Requester {
+            has_static_operator: fields.number(2)? > 0,
+            name: fields.optional_string(3)?,
+            token: fields.optional(4).map(Hash::read).transpose()?,
+        })
+    }
+}
+
+impl Principal {
+    fn is_operator(&self) -> bool {
+        self.grants.iter().any(|grant| grant.allows(Role::Operator, None))
+    }
+}
+
 /// All principals by name. A clone is cheap.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Principals(Arc<BTreeMap<String, Principal>>);
@@ -113,8 +151,31 @@ impl Principals {
 
     /// Whether a principal other than `except` may change the cluster.
     pub fn has_operator(&self, except: &str) -> bool {
-        let mut others = self.iter().filter(|(name, _)| *name != except);
-        others.any(|(_, principal)| principal.grants.iter().any(|grant| grant.allows(Role::Operator, None)))
+        self.iter().any(|(name, principal)| name != except && principal.is_operator())
+    }
+
+    /// Why `requester` may not make this change now, if it may not. This must run in `apply`: two changes that are each harmless can together empty
+    /// the table, and an empty table makes every client certificate an operator.
+    pub(crate) fn refusal(&self, change: &AccessChange, requester: &Requester) -> Option<TableOutcome> {
+        let is_open = self.is_empty() && !requester.has_static_operator;
+        if let Some(name) = &requester.name {
+            let entry = self.get(name).filter(|principal| principal.token == requester.token);
+            if !(entry.is_some_and(Principal::is_operator) || (is_open && requester.token.is_none())) {
+                return Some(TableOutcome::Forbidden);
+            }
+        }
+        match change {
+            AccessChange::Key { .. } => None,
+            AccessChange::Add { name, principal } if principal.is_operator() => {
+                // The first principal ends the rights of all other certificates, so it must be the caller's certificate.
+                let is_other = |caller: &String| caller != name || principal.token.is_some();
+                (is_open && requester.name.as_ref().is_some_and(is_other)).then_some(TableOutcome::Lockout)
+            }
+            AccessChange::Add { name, .. } | AccessChange::Revoke { name } => {
+                (!requester.has_static_operator && !self.has_operator(name))
+                    .then_some(TableOutcome::NoOperator)
+            }
+        }
     }
 
     /// Applies a validated change to the table of principals.

@@ -3,9 +3,9 @@
 use quorate_replica::state_machine::Context;
 
 use crate::command::Proposal;
-use crate::expression::Meter;
 use crate::instance::{Extra, Stamp};
 use crate::levels::PRINCIPALS_LEVEL;
+use crate::meter::Meter;
 use crate::reason::Reason;
 use crate::registry::{Registry, reject};
 use crate::reply::Reply;
@@ -13,10 +13,16 @@ use crate::signed::{SignatureFault, Signed, SignedProposal, Statement};
 
 impl Registry {
     /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the history: otherwise anyone could fill the history.
-    pub(crate) fn propose_signed(&mut self, context: &Context, signed: SignedProposal) -> Reply {
+    pub(crate) fn propose_signed(
+        &mut self,
+        context: &Context,
+        signed: SignedProposal,
+        meter: &Meter,
+    ) -> Reply {
         let statement = match signed.read() {
             Ok(statement) if context.level >= PRINCIPALS_LEVEL => statement,
-            Ok(_) | Err(_) => return reject(context, Reason::Malformed, None),
+            Ok(_) => return reject(context, Reason::Malformed, None),
+            Err(error) => return reject(context, Reason::invalid(&error), None),
         };
         let public_key = match self.examine(context, &signed, &statement) {
             Ok(public_key) => public_key,
@@ -27,7 +33,7 @@ impl Registry {
         proposal.roles = Some(self.principals.roles(&by, &proposal.machine));
         let context = &Context { actor: Some(by), ..context.clone() };
         let stamp = |_| Stamp::with(context, Extra { signed: signed.map(Box::new), ..Extra::default() });
-        self.propose(context, proposal, stamp, &Meter::default())
+        self.propose(context, proposal, stamp, meter)
     }
 
     fn examine(

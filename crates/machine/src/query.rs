@@ -12,11 +12,11 @@ use crate::agenda::Aged;
 use crate::command::Wish;
 use crate::condition::Condition;
 use crate::definition::{BUILT_IN, Definition, StateId};
-use crate::expression::Meter;
 use crate::feed::FeedPage;
 use crate::fields;
 use crate::instance::{Cause, Instance, Move, Refusal, record};
 use crate::machine::Machine;
+use crate::meter::Meter;
 use crate::registry::Registry;
 use crate::suggest::did_you_mean;
 
@@ -193,9 +193,9 @@ impl Registry {
         if let Some(state) = &filter.state {
             found.check_state(state)?;
         }
-        let condition = Condition::new(filter.condition.as_deref(), found, filter.now_ms);
+        let condition = Condition::new(filter.condition.as_deref(), found, filter.now_ms, &Meter::default());
         let mut condition = condition.map_err(|what| QueryError::Condition { what })?;
-        let work = Meter::new(LIST_SCAN_MAX);
+        let meter = Meter::new(LIST_SCAN_MAX);
         let by_age = filter.before_ms.map(|before_ms| self.by_age(found, filter, before_ms, after));
         let by_id = found.instances.after(after).map(|(id, instance)| (id.to_string(), id, instance));
         let range: Box<dyn Iterator<Item = (String, &Arc<str>, &Arc<Instance>)>> = match by_age {
@@ -204,7 +204,8 @@ impl Registry {
         };
         let (mut page, mut last_looked_at) = (Vec::new(), None);
         for (cursor, id, instance) in range {
-            if page.len() >= limit || !work.pay(1) {
+            meter.charge(1);
+            if page.len() >= limit || meter.is_exhausted() {
                 // If no instance was scanned (`limit` is 0), return the caller's cursor unchanged.
                 return Ok((page, last_looked_at.or(after.map(str::to_owned))));
             }
@@ -212,9 +213,8 @@ impl Registry {
             let definition = found.definition_of(instance);
             let name = definition.state_name(instance.state);
             let in_state = filter.state.as_deref().is_none_or(|state| state == name);
-            let meter = Meter::default();
+            meter.start_instance();
             let fits = in_state && condition.holds(definition, id, instance, &meter);
-            work.pay_for(&meter);
             if fits {
                 page.push(InstanceSummary {
                     id: id.to_string(),

@@ -4,6 +4,7 @@
 use quorate_api::outcome::RejectionCode;
 use quorate_replica::state_machine::DecodeError;
 
+use crate::check_error::CheckError;
 use crate::expression::{Expression, ExpressionFault, NoValue};
 use crate::fields::{FieldFault, Misfit};
 use crate::signed::SignatureFault;
@@ -153,6 +154,8 @@ pub enum Reason {
         /// The number of instances.
         instances: u64,
     },
+    /// The command needs more work than one log entry may take.
+    OverBudget,
     /// A reserved code, which this version never produces.
     Other(RejectionCode),
 }
@@ -175,6 +178,14 @@ impl ValueOf {
 }
 
 impl Reason {
+    /// The rejection for a command that fails `Command::check`.
+    pub(crate) fn invalid(error: &CheckError) -> Reason {
+        match error {
+            CheckError::Malformed { .. } => Reason::Malformed,
+            CheckError::TooLarge { .. } => Reason::TooLarge,
+        }
+    }
+
     /// The rejection for an expression whose evaluation failed.
     pub(crate) fn no_value(expression: &Expression, NoValue { at, fault }: NoValue) -> Reason {
         Reason::Expression { text: expression.text.to_string(), at: at as u64, fault }
@@ -203,7 +214,9 @@ impl Reason {
             }
             Reason::Value { .. } | Reason::Condition { .. } => RejectionCode::PayloadInvalid,
             Reason::NotFinal { .. } | Reason::InUse { .. } => RejectionCode::Conflict,
-            Reason::Expression { fault: ExpressionFault::Cost, .. } => RejectionCode::CostExceeded,
+            Reason::Expression { fault: ExpressionFault::Cost, .. } | Reason::OverBudget => {
+                RejectionCode::CostExceeded
+            }
             Reason::GuardFalse { .. } | Reason::Expression { .. } => RejectionCode::GuardFailed,
             Reason::Other(code) => *code,
         }
@@ -264,6 +277,9 @@ impl Reason {
             Reason::Expression { text, at, fault } => {
                 format!("{fault}, at character {} of {}", at + 1, shown(text))
             }
+            Reason::OverBudget => {
+                "the command takes too much work: it tries too many events, instances or versions".to_owned()
+            }
             Reason::Other(code) => format!("rejected with the code {}", code.as_str()),
         }
     }
@@ -302,6 +318,7 @@ impl Reason {
                 put(writer, 21, [None, None]).number(11, *bytes).number(12, *bytes_max)
             }
             Reason::InUse { instances } => put(writer, 22, [None, None]).number(11, *instances),
+            Reason::OverBudget => put(writer, 23, [None, None]),
             Reason::Condition { what } => put(writer, 18, [Some(what), None]),
             Reason::NotFinal { state } => put(writer, 19, [Some(state), None]),
             Reason::Crowded { state, max, group } => {
@@ -366,6 +383,7 @@ impl Reason {
             },
             21 => Reason::Heavy { bytes: fields.number(11)?, bytes_max: fields.number(12)? },
             22 => Reason::InUse { instances: fields.number(11)? },
+            23 => Reason::OverBudget,
             other => return Err(fail(format!("reason {other} of a rejection is not known to this version"))),
         };
         if reason.code() == code {

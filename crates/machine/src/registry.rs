@@ -9,21 +9,23 @@ use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
 use crate::agenda::Agenda;
 use crate::canonical::hash_of;
-use crate::check_error::CheckError;
 use crate::command::{Command, Proposal};
 use crate::data::Data;
 use crate::definition::Definition;
-use crate::expression::{COMMAND_COST_MAX, Meter};
 use crate::feed::{Feed, Kind};
-use crate::fields::read_values;
-use crate::fire::{Decision, Others, SUGGESTIONS_FROM_MAX, Subject, admit, deadline, fire, time_out};
+use crate::fields::{self, parse_object, read_values};
+use crate::fire::{
+    Decision, Others, SUGGESTIONS_FROM_MAX, Subject, admit, deadline, fire, group_cost, time_out,
+};
 use crate::hash::Hash;
 use crate::hooks::{HookChange, Hooks};
 use crate::instance::{Cause, Extra, Instance, Stamp, Step};
 use crate::levels::{CONTEXT_LEVEL, FEATURE_LEVEL_MAX, PRINCIPALS_LEVEL};
 use crate::limits::Limits;
 use crate::machine::Machine;
-use crate::principals::{AccessChange, Principals};
+use crate::meter::{Meter, WRITE_COST};
+use crate::payload::Payload;
+use crate::principals::{AccessChange, Principals, Requester};
 use crate::reason::{Reason, ValueOf};
 use crate::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged};
 use crate::snapshot;
@@ -127,6 +129,9 @@ impl Registry {
                 return DefineOutcome::NotNewer { latest };
             }
         }
+        if let Some((state, version)) = self.unknown_old_state(definition) {
+            return DefineOutcome::UnknownOldState { state, version };
+        }
         let definitions: usize = self.machines.values().map(|machine| machine.versions.len()).sum();
         if definitions >= self.limits.definitions_max {
             return DefineOutcome::LimitReached { definitions_max: self.limits.definitions_max };
@@ -145,7 +150,8 @@ impl Registry {
         given: Option<&str>,
         meter: &Meter,
     ) -> Reply {
-        self.time_out(context, &name, &id);
+        self.time_out(context, &name, &id, meter);
+        meter.start_instance();
         let (instances, instances_max) = (self.instances, self.limits.instances_max);
         let (bytes, bytes_max) = (self.bytes(), self.limits.bytes_max);
         let Some(machine) = self.machines.get(name.as_str()) else {
@@ -155,10 +161,10 @@ impl Registry {
             let instance = state_of(machine.definition_of(instance), instance);
             return reject(context, Reason::Exists { id }, Some(instance));
         }
-        if instances >= instances_max {
+        if instances >= self.limits.with_reserve(instances_max, machine.total()) {
             return reject(context, Reason::Full { instances, instances_max }, None);
         }
-        if bytes >= bytes_max {
+        if bytes >= self.limits.with_reserve(bytes_max, machine.total()) {
             return reject(context, Reason::Heavy { bytes, bytes_max }, None);
         }
         let definition = Arc::clone(machine.latest());
@@ -169,6 +175,7 @@ impl Registry {
             Err(reason) => return reject(context, reason, None),
         };
         let instance = Instance::create(version, state, entered, Stamp::new(context, None));
+        meter.charge(write_cost(&definition, &instance));
         let shared_id = id.as_str().into();
         self.feed.tell_move(&definition, &shared_id, &instance);
         self.put_instance(&definition, shared_id, Arc::new(instance));
@@ -191,7 +198,8 @@ impl Registry {
         stamp: impl FnOnce(Option<String>) -> Stamp,
         meter: &Meter,
     ) -> Reply {
-        self.time_out(context, &proposal.machine, &proposal.id);
+        self.time_out(context, &proposal.machine, &proposal.id, meter);
+        meter.start_instance();
         let Some(machine) = self.machines.get(proposal.machine.as_str()) else {
             return self.unknown_machine(context, &proposal.machine);
         };
@@ -203,10 +211,10 @@ impl Registry {
         let definition = Arc::clone(machine.definition_of(instance));
         let others = Others { machine, agenda: &self.agenda };
         let subject = Subject::of(&id, instance, context, roles.as_deref(), others, meter);
-        match fire(&definition, &subject, &wish, data.as_deref(), &expect) {
+        match fire(&definition, &subject, &wish, &Payload::new(data.as_deref()), &expect) {
             Decision::Go { event, step } => {
                 let name = definition.shared_name();
-                Reply::Committed(self.go(context, &name, &id, (event, step), stamp(data)))
+                Reply::Committed(self.go(context, &name, &id, (event, step), stamp(data), meter))
             }
             Decision::Ignore { event } => Reply::Ignored(Ignored {
                 event: definition.event_name(event).to_owned(),
@@ -234,15 +242,16 @@ impl Registry {
         id: &str,
         (event, step): (Option<u16>, Step),
         stamp: Stamp,
+        meter: &Meter,
     ) -> Committed {
         let (cause, to) = (event.map_or(Cause::Force, Cause::Event), step.to);
-        let (from, revision, version) = self.change(machine, id, |instance, limits| {
+        let (from, revision, version) = self.change(machine, id, meter, |instance, limits| {
             let from = instance.state;
             instance.go(cause, step, stamp, limits);
             if context.level < CONTEXT_LEVEL {
                 // Below the feature level `CONTEXT_LEVEL`, snapshots do not store `since_ms`, and a restore sets it to the time of the last
                 // transition. Set the same time here, so that a restored node has the same state as the other nodes.
-                instance.since_ms = context.timestamp_ms;
+                (instance.since_ms, instance.timer_ms) = (context.timestamp_ms, context.timestamp_ms);
             }
             (from, instance.revision, instance.version)
         });
@@ -263,15 +272,19 @@ impl Registry {
         &mut self,
         machine: &Arc<str>,
         id: &str,
+        meter: &Meter,
         change: impl FnOnce(&mut Instance, &Limits) -> T,
     ) -> T {
         let found = self.machines.get_mut(machine).expect("the machine of an instance stays");
         let (id, shared) = found.instances.get_mut(id).expect("only an existing instance changes");
         let instance = Arc::make_mut(shared);
         let before = (instance.version, instance.state);
-        self.agenda.remove(&found.versions[&instance.version], id, instance);
+        let old = &found.versions[&instance.version];
+        meter.charge(index_cost(old, instance));
+        self.agenda.remove(old, id, instance);
         let result = change(instance, &self.limits);
         let definition = &found.versions[&instance.version];
+        meter.charge(write_cost(definition, instance));
         self.agenda.add(definition, id, instance);
         self.feed.tell_move(definition, id, instance);
         let after = (instance.version, instance.state);
@@ -293,38 +306,40 @@ impl Registry {
     }
 
     /// Handles the timeout of an instance if it has expired: makes the timeout transition, or deletes the instance if its state is final.
-    /// Call it before applying a command to the instance. Returns the cost of the evaluated expressions.
-    pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str) -> Meter {
-        let meter = Meter::default();
+    /// Call it before applying a command to the instance.
+    pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str, meter: &Meter) {
         if self.agenda.next_due().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
             // Fast path: usually no timeout has expired, so the instance need not be looked up.
-            return meter;
+            return;
         }
-        let Some(found) = self.machines.get(machine) else { return meter };
-        let Some(instance) = found.instances.get(id) else { return meter };
+        let Some(found) = self.machines.get(machine) else { return };
+        let Some(instance) = found.instances.get(id) else { return };
         if instance.deadline_ms.is_none_or(|deadline_ms| deadline_ms > context.timestamp_ms) {
-            return meter;
+            return;
         }
         let definition = found.definition_of(instance);
         let name = definition.shared_name();
         let others = Others { machine: found, agenda: &self.agenda };
-        match time_out(definition, &Subject::of(id, instance, context, None, others, &meter)) {
+        meter.start_instance();
+        match time_out(definition, &Subject::of(id, instance, context, None, others, meter)) {
             Some(step) => {
                 let stamp = Stamp::with(context, Extra::default());
-                self.change(&name, id, |instance, limits| instance.go(Cause::Timeout, step, stamp, limits));
+                self.change(&name, id, meter, |instance, limits| {
+                    instance.go(Cause::Timeout, step, stamp, limits)
+                });
             }
-            None => self.end_instance(&name, id, Stamp::with(context, Extra::default())),
+            None => self.end_instance(&name, id, Stamp::with(context, Extra::default()), meter),
         }
-        meter
     }
 
     /// Handles expired timeouts until `TIMEOUTS_LEN_MAX` or the evaluation budget is reached. The rest are handled with later log entries.
     pub(crate) fn time_out_due(&mut self, context: &Context) {
-        let work = Meter::new(COMMAND_COST_MAX);
+        let meter = Meter::default();
         for _ in 0..TIMEOUTS_LEN_MAX {
             let due = self.agenda.next_due().filter(|(at_ms, ..)| *at_ms <= context.timestamp_ms);
             let Some((_, id, machine)) = due.cloned() else { return };
-            if !work.pay_for(&self.time_out(context, &machine, &id)) {
+            self.time_out(context, &machine, &id, &meter);
+            if meter.is_exhausted() {
                 return;
             }
         }
@@ -351,8 +366,10 @@ impl Registry {
     }
 
     /// Deletes an instance with its history, and adds an event to the feed.
-    pub(crate) fn end_instance(&mut self, machine: &Arc<str>, id: &str, stamp: Stamp) {
+    pub(crate) fn end_instance(&mut self, machine: &Arc<str>, id: &str, stamp: Stamp, meter: &Meter) {
         let (definition, id, instance) = self.delete_instance(machine, id);
+        // Freeing the history takes time too.
+        meter.charge(write_cost(&definition, &instance) + instance.moves.len() + instance.refusals.len());
         self.feed.tell_deletion(&definition, &id, &instance, stamp);
     }
 
@@ -386,9 +403,18 @@ impl Registry {
         self.principals.clone()
     }
 
-    fn change_access(&mut self, context: &Context, change: Option<AccessChange>) -> Reply {
+    fn change_access(
+        &mut self,
+        context: &Context,
+        change: Option<AccessChange>,
+        requester: Option<&Requester>,
+    ) -> Reply {
         let outcome = match change.filter(|_| context.level >= PRINCIPALS_LEVEL) {
-            Some(change) => self.principals.apply(change, self.limits.principals_max),
+            Some(change) => match requester.and_then(|requester| self.principals.refusal(&change, requester))
+            {
+                Some(refusal) => refusal,
+                None => self.principals.apply(change, self.limits.principals_max),
+            },
             None => TableOutcome::Invalid,
         };
         let (index, term) = (context.entry.index.0, context.entry.term.0);
@@ -438,8 +464,8 @@ fn begin(
     others: Others<'_>,
     meter: &Meter,
 ) -> Result<(Vec<Data>, Option<u64>), Reason> {
-    let object = serde_json::from_str(given.unwrap_or("{}")).expect("the command was checked");
-    let values = read_values(definition.context(), &object);
+    let values =
+        parse_object(given, meter).and_then(|object| read_values(definition.context(), &object, meter));
     let values = values.map_err(|misfit| Reason::Value { of: ValueOf::Context, misfit })?;
     let (now_ms, others) = (context.timestamp_ms, Some(others));
     let subject = Subject::at(definition.initial(), 0, meter);
@@ -447,6 +473,15 @@ fn begin(
     admit(definition, &subject)?;
     let deadline_ms = deadline(definition, &subject)?;
     Ok((values, deadline_ms))
+}
+
+/// The cost of adding an instance to the secondary indexes, or of removing it.
+fn index_cost(definition: &Definition, instance: &Instance) -> usize {
+    fields::size_cost(&instance.context) + group_cost(definition, instance.state, &instance.context)
+}
+
+fn write_cost(definition: &Definition, instance: &Instance) -> usize {
+    WRITE_COST + index_cost(definition, instance)
 }
 
 pub(crate) fn state_of(definition: &Definition, instance: &Instance) -> InstanceState {
@@ -472,10 +507,10 @@ impl Registry {
     /// Validates and applies a command, and returns its reply. Applying a proposal takes about a microsecond.
     fn decide(&mut self, context: &Context, command: Command) -> Reply {
         // The API validates commands before they are proposed. This check is the fallback: it rejects an invalid command in the same way on every node.
-        let refusal = command.check().err().map(|refusal| match refusal {
-            CheckError::Malformed { .. } => Reason::Malformed,
-            CheckError::TooLarge { .. } => Reason::TooLarge,
-        });
+        // A signed proposal is checked when it is parsed, in `propose_signed`.
+        let checked = if matches!(command, Command::Signed(_)) { Ok(()) } else { command.check() };
+        let refusal = checked.err().map(|error| Reason::invalid(&error));
+        let meter = &Meter::default();
         // Every node refuses a command above the cluster's feature level, because nodes of an older release could not read it.
         let refusal = refusal.or((command.level() > context.level).then_some(Reason::Malformed));
         match (command, refusal) {
@@ -489,19 +524,24 @@ impl Registry {
                 term: context.entry.term.0,
             }),
             (Command::Create { machine, id, context: given }, None) => {
-                self.create(context, machine, id, given.as_deref(), &Meter::default())
+                self.create(context, machine, id, given.as_deref(), meter)
             }
             (Command::Propose(proposal), None) => {
-                self.propose(context, proposal, |data| Stamp::new(context, data), &Meter::default())
+                self.propose(context, proposal, |data| Stamp::new(context, data), meter)
             }
-            (Command::Signed(signed), None) => self.propose_signed(context, signed),
-            (Command::Take(take), None) => self.take(context, take),
-            (Command::Transact(steps), None) => self.transact(context, steps),
-            (Command::Delete { machine, id, force }, None) => self.delete(context, machine, id, force),
+            (Command::Signed(signed), None) => self.propose_signed(context, signed, meter),
+            (Command::Take(take), None) => self.take(context, take, meter),
+            (Command::Transact(steps), None) => self.transact(context, steps, meter),
+            (Command::Delete { machine, id, force }, None) => self.delete(context, machine, id, force, meter),
             (Command::Drop { machine }, None) => self.drop_machine(context, &machine),
-            (Command::Migrate { machine, after }, None) => self.migrate(context, &machine, after.as_deref()),
+            (Command::Migrate { machine, after }, None) => {
+                self.migrate(context, &machine, after.as_deref(), meter)
+            }
             (Command::Access(change), refusal) => {
-                self.change_access(context, refusal.is_none().then_some(change))
+                self.change_access(context, refusal.is_none().then_some(change), None)
+            }
+            (Command::AccessBy { change, requester }, refusal) => {
+                self.change_access(context, refusal.is_none().then_some(change), Some(&requester))
             }
             (Command::Hook { name, change }, refusal) => {
                 self.change_hook(context, refusal.is_none().then_some((name, change)))

@@ -147,6 +147,13 @@ pub enum DefineOutcome {
     },
     /// The text is not a definition in canonical form. [`Definition::from_canonical_json`](crate::Definition::from_canonical_json) returns the fault.
     Invalid,
+    /// `migrate.states` renames a state that the older version does not have.
+    UnknownOldState {
+        /// The first unknown name.
+        state: String,
+        /// The older version, from `migrate.from`.
+        version: u64,
+    },
     /// The registry has reached its limit of definitions.
     LimitReached {
         /// The maximum number of definitions.
@@ -257,17 +264,7 @@ impl Codec for Reply {
                 writer.number(6, ignored.revision).number(7, ignored.version);
             }
             Reply::Rejected(rejected) => encode_rejected(rejected, out),
-            Reply::Table(changed) => {
-                let mut writer = Writer::new(out, KIND_ACCESS);
-                writer.number(1, changed.index).number(2, changed.term);
-                match changed.outcome {
-                    TableOutcome::Done => writer.number(3, 0),
-                    TableOutcome::Exists => writer.number(3, 1),
-                    TableOutcome::Unknown => writer.number(3, 2),
-                    TableOutcome::LimitReached { len_max } => writer.number(3, 3).number(4, len_max as u64),
-                    TableOutcome::Invalid => writer.number(3, 4),
-                };
-            }
+            Reply::Table(changed) => encode_access(changed, out),
         }
     }
 
@@ -357,6 +354,9 @@ fn encode_defined(defined: &Defined, out: &mut Vec<u8>) {
             writer.number(6, 6).number(8, *definitions_max as u64)
         }
         DefineOutcome::Full { bytes_max } => writer.number(6, 7).number(8, *bytes_max),
+        DefineOutcome::UnknownOldState { state, version } => {
+            writer.number(6, 8).number(8, *version).text(9, state)
+        }
     };
 }
 
@@ -377,6 +377,7 @@ fn decode_defined(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Defi
                     .map_err(|_| fail("a limit is too large"))?,
             },
             7 => DefineOutcome::Full { bytes_max: fields.number(8)? },
+            8 => DefineOutcome::UnknownOldState { version: fields.number(8)?, state: fields.string(9)? },
             other => {
                 return Err(fail(format!("answer {other} to a definition is not known to this version")));
             }
@@ -411,6 +412,21 @@ fn decode_migrated(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Mig
     })
 }
 
+fn encode_access(changed: &TableChanged, out: &mut Vec<u8>) {
+    let mut writer = Writer::new(out, KIND_ACCESS);
+    writer.number(1, changed.index).number(2, changed.term);
+    match changed.outcome {
+        TableOutcome::Done => writer.number(3, 0),
+        TableOutcome::Exists => writer.number(3, 1),
+        TableOutcome::Unknown => writer.number(3, 2),
+        TableOutcome::LimitReached { len_max } => writer.number(3, 3).number(4, len_max as u64),
+        TableOutcome::Invalid => writer.number(3, 4),
+        TableOutcome::Forbidden => writer.number(3, 5),
+        TableOutcome::NoOperator => writer.number(3, 6),
+        TableOutcome::Lockout => writer.number(3, 7),
+    };
+}
+
 fn decode_access(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<TableChanged, DecodeError> {
     let outcome = match fields.number(3)? {
         0 => TableOutcome::Done,
@@ -420,6 +436,9 @@ fn decode_access(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Table
             len_max: usize::try_from(fields.number(4)?).map_err(|_| fail("a limit is too large"))?,
         },
         4 => TableOutcome::Invalid,
+        5 => TableOutcome::Forbidden,
+        6 => TableOutcome::NoOperator,
+        7 => TableOutcome::Lockout,
         other => {
             return Err(fail(format!("answer {other} about a principal is not known to this version")));
         }

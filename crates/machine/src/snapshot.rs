@@ -198,15 +198,17 @@ impl Restoring {
         let places = Places { machine };
         let deadline_ms = fields.optional_number(10)?.filter(|_| !planted::is(Bug::TimeoutsLostByRestore));
         let moves = places.moves(fields.bytes(7)?)?;
+        let since_ms = match fields.optional_number(11)? {
+            Some(since_ms) => since_ms,
+            None => moves.back().map_or(0, |last| last.stamp.time_ms),
+        };
         let instance = Instance {
             version,
             state: places.state(version, fields.number(3)?)?,
             revision: fields.number(4)?,
             created_ms: fields.number(5)?,
-            since_ms: match fields.optional_number(11)? {
-                Some(since_ms) => since_ms,
-                None => moves.back().map_or(0, |last| last.stamp.time_ms),
-            },
+            since_ms,
+            timer_ms: fields.optional_number(12)?.unwrap_or(since_ms),
             context: places.context(version, fields.optional(9).unwrap_or_default())?,
             deadline_ms,
             refusals_forgotten: fields.number(6)?,
@@ -281,6 +283,9 @@ fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
     }
     if instance.since_ms != instance.last_move().stamp.time_ms {
         writer.number(11, instance.since_ms);
+    }
+    if instance.timer_ms != instance.since_ms {
+        writer.number(12, instance.timer_ms);
     }
 }
 

@@ -17,4 +17,10 @@ pub enum TableOutcome {
     },
     /// The command is invalid, or the feature level of the cluster is too low for it. The caller should check both before proposing.
     Invalid,
+    /// The requester is no longer an operator.
+    Forbidden,
+    /// The change would leave the cluster without an operator.
+    NoOperator,
+    /// The first principal is not the requester's certificate, so the requester would lose its rights.
+    Lockout,
 }

@@ -9,12 +9,13 @@ use quorate_replica::state_machine::Context;
 use crate::command::{Take, Wish};
 use crate::condition::Condition;
 use crate::definition::{Reaction, StateId};
-use crate::expression::{COMMAND_COST_MAX, ExpressionFault, Meter};
 use crate::feed::Kind;
 use crate::fields;
 use crate::fire::{Decision, Others, SUGGESTIONS_FROM_MAX, Subject, fire, never, unknown_state};
 use crate::instance::{Stamp, Step};
 use crate::machine::Machine;
+use crate::meter::{LOOKUP_COST, Meter, VERSION_COST};
+use crate::payload::Payload;
 use crate::reason::Reason;
 use crate::registry::{Registry, reject, state_of};
 use crate::reply::{Reply, TakenReply};
@@ -29,28 +30,36 @@ const CONTEXT_BYTES_MAX: usize = 4 << 10;
 /// The instance that a `Take` command selects: its id, the index of the command's event in the definition, and the resulting transition.
 type Candidate = (Arc<str>, Option<u16>, Step);
 
+/// The parsed parts of a `Take` command, shared by all instances that are tried.
+struct Search<'a> {
+    take: &'a Take,
+    condition: Condition<'a>,
+    payload: Payload<'a>,
+}
+
 impl Registry {
     /// Applies the event to the oldest instance in the requested state that can accept it.
-    pub(crate) fn take(&mut self, context: &Context, take: Take) -> Reply {
+    pub(crate) fn take(&mut self, context: &Context, take: Take, meter: &Meter) -> Reply {
         let Some(machine) = self.machines.get(take.machine.as_str()) else {
             return self.unknown_machine(context, &take.machine);
         };
-        let latest = Arc::clone(machine.latest());
-        if let Some(reason) = refusal(machine, &take) {
-            return reject(context, reason, None);
-        }
-        let name = latest.shared_name();
-        // Handle expired timeouts first, because they move instances into and out of the requested state.
-        self.time_out_due(context);
         let (actor, now_ms) = (context.actor.as_deref(), context.timestamp_ms);
-        let (id, event, step) = match self.candidate(&take, actor, now_ms) {
+        let search = match Search::new(machine, &take, now_ms, meter) {
+            Ok(search) => search,
+            Err(reason) => return reject(context, reason, None),
+        };
+        let name = machine.latest().shared_name();
+        // Handle expired timeouts first, because they move instances into and out of the requested state. They have a budget of their own, so that
+        // the timeouts of other machines cannot make this command fail.
+        self.time_out_due(context);
+        let (id, event, step) = match self.candidate(search, actor, now_ms, meter) {
             Ok(Some(found)) => found,
             Ok(None) => {
                 return Reply::Nothing { index: context.entry.index.0, term: context.entry.term.0 };
             }
             Err(reason) => return reject(context, reason, None),
         };
-        let committed = self.go(context, &name, &id, (event, step), Stamp::new(context, take.data));
+        let committed = self.go(context, &name, &id, (event, step), Stamp::new(context, take.data), meter);
         let machine = &self.machines[&name];
         let instance = machine.instances.get(&id).expect("it has just moved");
         let values = fields::to_json(machine.definition_of(instance).context(), &instance.context);
@@ -63,36 +72,42 @@ impl Registry {
     /// Returns false if a `Take` command would now find no instance, and true if it would succeed or be rejected.
     /// A request that waits for an instance calls this before proposing, to avoid useless log entries.
     pub fn would_take(&self, take: &Take, actor: Option<&str>, now_ms: u64) -> bool {
-        let refused =
-            self.machines.get(take.machine.as_str()).is_none_or(|machine| refusal(machine, take).is_some());
-        refused || !matches!(self.candidate(take, actor, now_ms), Ok(None))
+        let Some(machine) = self.machines.get(take.machine.as_str()) else { return true };
+        let meter = Meter::default();
+        let search = Search::new(machine, take, now_ms, &meter);
+        !matches!(search.and_then(|search| self.candidate(search, actor, now_ms, &meter)), Ok(None))
     }
 
     /// Selects the instance for a `Take` command, and returns it with its transition. The instance must be in the requested state, satisfy the
     /// command's condition and accept the command's event. If several instances qualify, the instance that entered the state first is selected. Fails
     /// if the search exceeds the evaluation budget.
-    fn candidate(&self, take: &Take, actor: Option<&str>, now_ms: u64) -> Result<Option<Candidate>, Reason> {
+    fn candidate(
+        &self,
+        search: Search<'_>,
+        actor: Option<&str>,
+        now_ms: u64,
+        meter: &Meter,
+    ) -> Result<Option<Candidate>, Reason> {
+        let Search { take, mut condition, payload } = search;
         let Some(machine) = self.machines.get(take.machine.as_str()) else { return Ok(None) };
         let states = machine.places(&take.state);
-        let mut condition = Condition::new(take.condition.as_deref(), machine, now_ms)
-            .map_err(|what| Reason::Condition { what })?;
         let (name, wish) = (machine.latest().shared_name(), Wish::Event(take.event.clone()));
-        let (mut after, work) = (None, Meter::new(COMMAND_COST_MAX));
+        let mut after = None;
         let others = Others { machine, agenda: &self.agenda };
         for _ in 0..LOOKS_MAX {
-            if work.is_empty() {
-                let text = take.condition.clone().unwrap_or_else(|| take.event.clone());
-                return Err(Reason::Expression { text, at: 0, fault: ExpressionFault::Cost });
-            }
-            let meter = Meter::default();
             let Some((since_ms, id)) = self.agenda.oldest(&name, &states, after.as_ref()) else { break };
+            if meter.is_exhausted() {
+                return Err(Reason::OverBudget);
+            }
+            meter.charge(LOOKUP_COST + states.len());
+            meter.start_instance();
             after = Some((*since_ms, Arc::clone(id)));
             let instance = machine.instances.get(id).expect("the agenda has only instances");
             let definition = machine.definition_of(instance);
             let is_over = instance.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms);
-            let fits = !is_over && condition.holds(definition, id, instance, &meter);
-            if !fits {
-                work.pay_for(&meter);
+            // An older version may lack the event. Skip its instances here, because `fire` would search for a similar name.
+            let has_event = definition.event(&take.event).is_some();
+            if is_over || !has_event || !condition.holds(definition, id, instance, meter) {
                 continue;
             }
             let subject = Subject {
@@ -102,22 +117,26 @@ impl Registry {
                 roles: take.roles.as_deref(),
                 now_ms,
                 others: Some(others),
-                ..Subject::at(instance.state, instance.revision, &meter)
+                ..Subject::at(instance.state, instance.revision, meter)
             };
             let expect = Expect::default();
-            if let Decision::Go { event, step } =
-                fire(definition, &subject, &wish, take.data.as_deref(), &expect)
-            {
+            if let Decision::Go { event, step } = fire(definition, &subject, &wish, &payload, &expect) {
                 return Ok(Some((Arc::clone(id), event, step)));
             }
-            work.pay_for(&meter);
         }
         Ok(None)
     }
 
     /// Deletes an instance in a final state, or with `force` in any state.
-    pub(crate) fn delete(&mut self, context: &Context, machine: String, id: String, force: bool) -> Reply {
-        self.time_out(context, &machine, &id);
+    pub(crate) fn delete(
+        &mut self,
+        context: &Context,
+        machine: String,
+        id: String,
+        force: bool,
+        meter: &Meter,
+    ) -> Reply {
+        self.time_out(context, &machine, &id, meter);
         let Some(found) = self.machines.get(machine.as_str()) else {
             return self.unknown_machine(context, &machine);
         };
@@ -129,7 +148,7 @@ impl Registry {
         if !definition.is_final(instance.state) && !force {
             return reject(context, Reason::NotFinal { state: at.state.clone() }, Some(at));
         }
-        self.end_instance(&definition.shared_name(), &id, Stamp::new(context, None));
+        self.end_instance(&definition.shared_name(), &id, Stamp::new(context, None), meter);
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         Reply::Deleted(Deleted { machine, id, state: at.state, revision: at.revision, index, term })
     }
@@ -150,12 +169,20 @@ impl Registry {
     }
 }
 
-/// Checks whether a `Take` command would fail for every instance, for example because its event is unknown. If so, returns the reason.
-fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
-    let (latest, Take { state, event, condition, .. }) = (machine.latest(), take);
-    if let Err(what) = Condition::new(condition.as_deref(), machine, 0) {
-        return Some(Reason::Condition { what });
+impl<'a> Search<'a> {
+    /// Fails if the command is invalid, or would fail for every instance.
+    fn new(machine: &Machine, take: &'a Take, now_ms: u64, meter: &Meter) -> Result<Search<'a>, Reason> {
+        meter.charge(VERSION_COST * machine.versions.len());
+        let condition = Condition::new(take.condition.as_deref(), machine, now_ms, meter)
+            .map_err(|what| Reason::Condition { what })?;
+        let payload = Payload::new(take.data.as_deref());
+        refusal(machine, take, &payload, meter).map_or(Ok(Search { take, condition, payload }), Err)
     }
+}
+
+/// Checks whether a `Take` command would fail for every instance, for example because its event is unknown. If so, returns the reason.
+fn refusal(machine: &Machine, take: &Take, payload: &Payload<'_>, meter: &Meter) -> Option<Reason> {
+    let (latest, Take { state, event, .. }) = (machine.latest(), take);
     let places = machine.places(state);
     let Some(place) = latest.state(state) else {
         return places.is_empty().then(|| unknown_state(latest, state));
@@ -169,7 +196,7 @@ fn refusal(machine: &Machine, take: &Take) -> Option<Reason> {
         return None;
     }
     match latest.reaction(place, number) {
-        Some(Reaction::Go(all)) => never(latest, number, all, take.data.as_deref(), take.roles.as_deref()),
+        Some(Reaction::Go(all)) => never(latest, number, all, payload, take.roles.as_deref(), meter),
         Some(Reaction::Ignore) | None => {
             Some(Reason::NotHandled { state: state.clone(), event: event.clone() })
         }
@@ -186,13 +213,15 @@ impl Machine {
         self.counts.iter().filter_map(place).collect()
     }
 
+    /// The (version, state) pairs of one version that have instances.
+    pub(crate) fn places_of(&self, version: u64) -> Vec<(u64, StateId)> {
+        let counts = &self.counts[&version];
+        let used = self.versions[&version].states().filter(|state| counts[usize::from(state.0)] > 0);
+        used.map(|state| (version, state)).collect()
+    }
+
     /// All (version, state) pairs that have instances.
     pub(crate) fn all_places(&self) -> Vec<(u64, StateId)> {
-        let of_version = |(version, counts): (&u64, &Vec<u64>)| {
-            let definition = &self.versions[version];
-            let used = definition.states().filter(|state| counts[usize::from(state.0)] > 0);
-            used.map(|state| (*version, state)).collect::<Vec<_>>()
-        };
-        self.counts.iter().flat_map(of_version).collect()
+        self.versions.keys().flat_map(|version| self.places_of(*version)).collect()
     }
 }

@@ -6,29 +6,29 @@ use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::Context;
 
 use crate::command::{Command, Proposal};
-use crate::expression::{COMMAND_COST_MAX, Meter};
 use crate::instance::{Instance, Stamp};
+use crate::meter::{Meter, RECORDS_PER_UNIT};
 use crate::reason::Reason;
 use crate::registry::{Registry, reject};
 use crate::reply::{Reply, Transacted};
 
 impl Registry {
     /// Applies the steps in order. If a step is rejected, all earlier steps are rolled back.
-    pub(crate) fn transact(&mut self, context: &Context, steps: Vec<Command>) -> Reply {
+    pub(crate) fn transact(&mut self, context: &Context, steps: Vec<Command>, meter: &Meter) -> Reply {
         let (index, term) = (context.entry.index.0, context.entry.term.0);
-        let (mut before, mut replies, work) = (Vec::new(), Vec::new(), Meter::new(COMMAND_COST_MAX));
+        let (mut before, mut replies) = (Vec::new(), Vec::new());
         let told = self.feed_end();
         for (place, step) in steps.into_iter().enumerate() {
-            let meter = work.part();
             let reply = match step {
+                _ if meter.is_exhausted() => reject(context, Reason::OverBudget, None),
                 Command::Create { machine, id, context: given } => {
-                    before.push(self.image(&machine, &id));
-                    self.create(context, machine, id, given.as_deref(), &meter)
+                    before.push(self.image(&machine, &id, meter));
+                    self.create(context, machine, id, given.as_deref(), meter)
                 }
                 Command::Propose(proposal) => {
                     let Proposal { machine, id, .. } = &proposal;
-                    before.push(self.image(machine, id));
-                    self.propose(context, proposal, |data| Stamp::new(context, data), &meter)
+                    before.push(self.image(machine, id, meter));
+                    self.propose(context, proposal, |data| Stamp::new(context, data), meter)
                 }
                 // `Command::check` ensures that a transaction contains only creations and proposals.
                 Command::Define { .. }
@@ -39,9 +39,9 @@ impl Registry {
                 | Command::Drop { .. }
                 | Command::Migrate { .. }
                 | Command::Hook { .. }
-                | Command::Access(_) => reject(context, Reason::Malformed, None),
+                | Command::Access(_)
+                | Command::AccessBy { .. } => reject(context, Reason::Malformed, None),
             };
-            work.pay_for(&meter);
             if matches!(reply, Reply::Rejected(_)) {
                 if !planted::is(Bug::TransactionHalfDone) {
                     before.into_iter().rev().for_each(|image| self.put_back(image));
@@ -58,8 +58,11 @@ impl Registry {
     }
 
     /// Saves the current value of an instance for a rollback.
-    fn image(&self, machine: &str, id: &str) -> Image {
+    fn image(&self, machine: &str, id: &str, meter: &Meter) -> Image {
         let instance = self.machines.get(machine).and_then(|machine| machine.instances.get(id)).cloned();
+        // The image shares the instance, so the step copies it with its history.
+        let records = instance.as_ref().map_or(0, |instance| instance.moves.len() + instance.refusals.len());
+        meter.charge(records / RECORDS_PER_UNIT);
         Image { machine: machine.to_owned(), id: id.to_owned(), instance }
     }
 

@@ -1,7 +1,5 @@
 //! The routes for machines: apply a definition, list the machines, show a definition.
 
-use std::sync::Arc;
-
 use axum_core::response::Response;
 use hyper::http::HeaderValue;
 use hyper::http::header::CONTENT_TYPE;
@@ -50,7 +48,6 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
         return Err(Failure::new(ProblemCode::Refused, what, "choose another name for your machine"));
     }
     app.needs_level("this definition needs", definition.level()).await?;
-    check_migration(&app, &definition).await?;
     let command =
         Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() };
     let proposed =
@@ -173,19 +170,6 @@ fn check_name(machine: &str, definition: &Definition) -> Result<(), Failure> {
     ))
 }
 
-/// Refuses a definition whose `migrate` section renames a state that does not exist in the older version.
-/// The check runs before the proposal, because a stored version cannot be corrected.
-async fn check_migration(app: &App, definition: &Arc<Definition>) -> Result<(), Failure> {
-    let checked = Arc::clone(definition);
-    let unknown = app.node.read_stale(move |registry| registry.unknown_old_state(&checked)).await;
-    let Ok(Some((state, version))) = unknown.map(|found| found.value) else { return Ok(()) };
-    Err(Failure::new(
-        ProblemCode::InvalidDefinition,
-        format!("`migrate.states` renames {state:?}, which is not a state of version {version}"),
-        format!("`quorate machine {} --version {version}` shows its states", definition.name()),
-    ))
-}
-
 /// True if the definition was added, false if it existed already. All other outcomes become errors.
 fn became_new(defined: &Defined) -> Result<bool, Failure> {
     let Defined { outcome, machine, version, .. } = defined;
@@ -204,6 +188,11 @@ fn became_new(defined: &Defined) -> Result<bool, Failure> {
             ProblemCode::VersionConflict,
             format!("machine {machine:?} is at version {latest} already, the definition says {version}"),
             format!("raise the version in the definition to {} or more", latest.saturating_add(1)),
+        ),
+        DefineOutcome::UnknownOldState { state, version } => (
+            ProblemCode::InvalidDefinition,
+            format!("`migrate.states` renames {state:?}, which is not a state of version {version}"),
+            format!("`quorate machine {machine} --version {version}` shows its states"),
         ),
         DefineOutcome::LimitReached { definitions_max } => (
             ProblemCode::LimitReached,

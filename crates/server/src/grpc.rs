@@ -461,7 +461,9 @@ pub(crate) fn status(problem: &Problem) -> Status {
         400..=499 => Code::InvalidArgument,
         _ => Code::Internal,
     };
-    let mut status = Status::new(code, format!("{}; {}", problem.detail, problem.hint));
+    let faults = problem.faults.iter().take(STATUS_FAULTS_MAX);
+    let faults: String = faults.map(|fault| format!("; {}: {:.200}", fault.path, fault.message)).collect();
+    let mut status = Status::new(code, format!("{}{faults}; {}", problem.detail, problem.hint));
     let word = |value: Result<Value, serde_json::Error>| plain(value.ok());
     let fate = word(serde_json::to_value(problem.fate));
     for (name, text) in [("quorate-code", word(serde_json::to_value(problem.code))), ("quorate-fate", fate)] {
@@ -471,6 +473,9 @@ pub(crate) fn status(problem: &Problem) -> Status {
     }
     status
 }
+
+/// The errors of a definition that a status message lists. Clients limit the size of metadata, often to 8 KiB.
+const STATUS_FAULTS_MAX: usize = 5;
 
 /// Converts a protobuf message into the JSON fields of the HTTP interface.
 fn to_json(message: &DynamicMessage) -> Result<Map<String, Value>, Status> {
@@ -693,6 +698,31 @@ mod tests {
         assert_eq!(error.code(), Code::InvalidArgument, "{error}");
         let cluster = ask(&mut stub, "GetCluster", json!({})).await.unwrap();
         assert_eq!(cluster["members"][0]["role"], "leader", "{cluster}");
+        server.shutdown().await;
+    }
+
+    /// Regression test: a rejected `Migrate` returned OK with an empty message, and a rejected `Define` did not say what was wrong.
+    #[tokio::test]
+    async fn no_method_hides_a_rejection() {
+        let directory = tempfile::tempdir().unwrap();
+        let (server, mut stub) = server(directory.path()).await;
+        let step = json!({ "machine": "none", "id": "1", "event": "go", "state": "A" });
+        let mut fields = step.clone();
+        fields["steps"] = json!([step]);
+        for method in ["Create", "Propose", "Transact", "Take", "Delete", "DeleteMachine"] {
+            let answer = ask(&mut stub, method, fields.clone()).await.unwrap();
+            assert_eq!([&answer["outcome"], &answer["code"]], ["rejected", "unknown_machine"], "{method}");
+        }
+        for method in ["Migrate", "PlanMigration", "Get", "List", "Count", "History", "GetMachine"] {
+            let status = ask(&mut stub, method, fields.clone()).await.expect_err(method);
+            assert_eq!(status.code(), Code::NotFound, "{method}");
+            assert_eq!(status.metadata().get("quorate-code").unwrap(), "unknown_machine", "{method}");
+        }
+        let definition =
+            r#"{"format":1,"machine":"m","version":1,"initial":"A","states":{"A":{"on":{"go":"B"}}}}"#;
+        let status =
+            ask(&mut stub, "Define", json!({ "machine": "m", "definition": definition })).await.unwrap_err();
+        assert!(status.message().contains("states.A.on.go: unknown target"), "{status}");
         server.shutdown().await;
     }
 

@@ -102,7 +102,11 @@ async fn change(app: &App, call: &Call, change: HookChange) -> Result<Response, 
             let what = format!("there are {len_max} hooks, and no more are allowed");
             Err(Failure::new(ProblemCode::LimitReached, what, "delete those that are not used"))
         }
-        TableOutcome::Exists | TableOutcome::Invalid => Err(translate::strange_reply()),
+        TableOutcome::Exists
+        | TableOutcome::Invalid
+        | TableOutcome::Forbidden
+        | TableOutcome::NoOperator
+        | TableOutcome::Lockout => Err(translate::strange_reply()),
     }
 }
 
@@ -246,14 +250,7 @@ impl Courier {
             error
         });
         let change = HookChange::Report { generation: hook.generation, place, error };
-        let headers = WriteHeaders {
-            request_id: None,
-            age: Duration::ZERO,
-            actor: None,
-            trace: None,
-            client: None,
-            bytes: 0,
-        };
+        let headers = WriteHeaders::default();
         // Errors are ignored: the next progress report replaces a lost report.
         let _ = self.app.propose(headers, Command::Hook { name: name.to_owned(), change }, false, None).await;
     }

@@ -16,7 +16,7 @@ use quorate::{ProposeError, Proposed};
 use quorate_api::batch::{BatchAnswer, BatchEnd, BatchLine, LineOutcome, LineResponse};
 use quorate_api::outcome::Rejection;
 use quorate_api::problem::{Problem, ProblemCode};
-use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply};
+use quorate_machine::{Command, Reply};
 use tokio::sync::mpsc;
 
 use crate::app::{App, Submitted};
@@ -33,7 +33,6 @@ pub(crate) struct Intake {
     caller: Option<Arc<Caller>>,
     /// The headers of the batch request, which apply to all its lines.
     headers: WriteHeaders,
-    knows_roles: bool,
     /// Hashes the machine name and the instance id to the key of the instance's queue (`Lane`).
     hasher: RandomState,
     slots: mpsc::Sender<(u64, Slot)>,
@@ -108,7 +107,6 @@ pub(crate) fn lines(app: &App, call: &Call, interrupt: Interrupt) -> Result<(Int
         lanes: Arc::clone(&lanes),
         caller: call.caller.clone(),
         headers,
-        knows_roles: app.node.inspect(|status| status.feature_level) >= u64::from(CONTEXT_LEVEL),
         hasher: RandomState::new(),
         slots,
     };
@@ -165,12 +163,7 @@ impl Intake {
             Some(caller) => id.map(|id| caller.own_request(id)),
             None => id,
         };
-        let mut command = transactions::command(self.caller.as_ref(), line.into_step())?;
-        if let Command::Propose(Proposal { roles, .. }) = &mut command
-            && !self.knows_roles
-        {
-            *roles = None;
-        }
+        let command = transactions::command(self.caller.as_ref(), line.into_step())?;
         let headers = WriteHeaders { request_id, ..self.headers.clone() };
         Ok(translate::check(&command)?.map(|()| (command, headers)))
     }

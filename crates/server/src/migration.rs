@@ -1,9 +1,8 @@
 //! `/v1/machines/{machine}/migration`: instances of older versions move to the newest version.
 
 use axum_core::response::Response;
-use quorate::Proposed;
 use quorate_api::migration::{MigrationBatch, MigrationFailure};
-use quorate_machine::{CONTEXT_LEVEL, Command, Migrated, Reply};
+use quorate_machine::{CONTEXT_LEVEL, Command, Migrated, QueryError, Reason, Rejected, Reply};
 
 use crate::app::App;
 use crate::call::{Call, write_cursor};
@@ -23,12 +22,17 @@ pub(crate) async fn migrate(app: App, call: Call) -> Result<Response, Failure> {
     call.no_body()?;
     let (machine, after) = (call.path("machine"), call.cursor()?);
     app.needs_level("a migration needs", CONTEXT_LEVEL).await?;
-    let command = Command::Migrate { machine: machine.clone(), after };
-    let migrated = match app.decide(&call, call.write_headers()?, &machine, command, false).await? {
-        Err(rejection) => return Ok(json(rejection.code.meaning().status, &rejection)),
-        Ok(Proposed { reply: Reply::Migrated(migrated), .. }) => migrated,
-        Ok(_) => return Err(translate::strange_reply()),
-    };
+    let command = Command::Migrate { machine, after };
+    // A `MigrationBatch` has no `outcome` that could report a rejection, so every rejection is an error response.
+    translate::check(&command)?.map_err(|rejection| {
+        Failure::malformed(rejection.detail, "send the `cursor` of the previous response")
+    })?;
+    let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;
+    let reply = proposed.map_err(|error| Failure::propose(&error))?.reply;
+    if let Reply::Rejected(Rejected { reason: Reason::UnknownMachine { machine, close }, .. }) = reply {
+        return Err(Failure::query(&QueryError::UnknownMachine { machine, suggestion: close }));
+    }
+    let Reply::Migrated(migrated) = reply else { return Err(translate::strange_reply()) };
     let Migrated { version, moved, failed, failure, next, index, term } = migrated;
     let failure = failure.map(|(id, rejected)| MigrationFailure { id, rejection: rejected.into() });
     let cursor = next.as_deref().map(write_cursor);

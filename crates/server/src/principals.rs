@@ -1,16 +1,17 @@
 //! The routes for principals: list, add, revoke.
 
 use axum_core::response::Response;
-use quorate_api::access::{AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role};
+use quorate_api::access::{AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow};
 use quorate_api::problem::ProblemCode;
 use quorate_api::signed::{AddKey, from_hex, to_hex};
 use quorate_machine::{
-    AccessChange, Command, Hash, PRINCIPALS_LEVEL, Principal, PublicKey, Registry, Reply, TableOutcome,
+    AccessChange, Command, Hash, PRINCIPALS_LEVEL, Principal, PublicKey, Reply, Requester, TableOutcome,
 };
 
 use crate::access::in_force;
 use crate::app::App;
 use crate::call::Call;
+use crate::caller::Caller;
 use crate::problem::{Failure, json};
 use crate::translate;
 
@@ -89,59 +90,33 @@ fn first_operator(call: &Call) -> String {
     )
 }
 
-/// The effect of a change on the principal that it names.
-#[derive(Copy, Clone, PartialEq, Eq)]
-enum AccessEffect {
-    /// After the change, the principal has the role `operator`.
-    Operator,
-    /// After the change, the principal does not have the role `operator`, or no longer exists.
-    NoOperator,
-    /// Only the public key of the principal changes. The principal keeps its roles.
-    KeyOnly,
-}
-
-impl AccessEffect {
-    fn of(change: &AccessChange) -> AccessEffect {
-        let operates = |grant: &Grant| grant.allows(Role::Operator, None);
-        match change {
-            AccessChange::Add { principal, .. } if principal.grants.iter().any(operates) => {
-                AccessEffect::Operator
-            }
-            AccessChange::Add { .. } | AccessChange::Revoke { .. } => AccessEffect::NoOperator,
-            AccessChange::Key { .. } => AccessEffect::KeyOnly,
-        }
+/// Describes the caller for the checks in `apply`.
+fn requester(app: &App, call: &Call) -> Requester {
+    let operators = &app.access.operators;
+    let from_table =
+        |caller: &&Caller| caller.token.is_some() || !(caller.is_node() || operators.contains(&caller.name));
+    let caller = call.caller.as_deref().filter(from_table);
+    Requester {
+        name: caller.map(|caller| caller.name.clone()),
+        token: caller.and_then(|caller| caller.token),
+        has_static_operator: !operators.is_empty(),
     }
 }
 
 /// Proposes a change of the principal `name`, and answers when the change is in effect on all nodes.
 async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
-    let effect = AccessEffect::of(&change);
-    let has_token = matches!(&change, AccessChange::Add { principal, .. } if principal.token.is_some());
-    let command = Command::Access(change);
+    let is_key = matches!(change, AccessChange::Key { .. });
+    let command = Command::AccessBy { change, requester: requester(app, call) };
     translate::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
-    let table = app.node.read(Registry::principals).await.map_err(|error| Failure::read(&error))?;
     app.needs_level("principals need", PRINCIPALS_LEVEL).await?;
-    // Refuse to remove the last operator. Two concurrent changes can both pass this check; the setting `access.operators` then restores access.
-    if app.access.operators.is_empty() && effect == AccessEffect::NoOperator && !table.has_operator(&name) {
-        return Err(refused("after this change the cluster would have no operator", first_operator(call)));
-    }
-    // Until the first operator is added, every client certificate has operator rights.
-    // So the first operator must be the caller's certificate, or the caller would lose its rights.
-    let is_first =
-        effect == AccessEffect::Operator && app.access.operators.is_empty() && !table.has_operator("");
-    if is_first
-        && call.caller.as_ref().is_some_and(|caller| !caller.is_node() && (caller.name != name || has_token))
-    {
-        return Err(refused("after this change you would have no rights", first_operator(call)));
-    }
     let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;
     let Reply::Table(changed) = proposed.map_err(|error| Failure::propose(&error))?.reply else {
         return Err(translate::strange_reply());
     };
     match changed.outcome {
         TableOutcome::Done => {}
-        TableOutcome::Exists if effect == AccessEffect::KeyOnly => {
+        TableOutcome::Exists if is_key => {
             return Err(refused(
                 format!("{name} has another key"),
                 format!("run `quorate key revoke {name}` first"),
@@ -159,6 +134,19 @@ async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> R
         TableOutcome::LimitReached { len_max } => {
             let detail = format!("there are {len_max} principals, and no more are allowed");
             return Err(Failure::new(ProblemCode::LimitReached, detail, "revoke those that are not used"));
+        }
+        TableOutcome::NoOperator => {
+            return Err(refused(
+                "after this change the cluster would have no operator",
+                first_operator(call),
+            ));
+        }
+        TableOutcome::Lockout => {
+            return Err(refused("after this change you would have no rights", first_operator(call)));
+        }
+        TableOutcome::Forbidden => {
+            let detail = "you lost the role operator before this change was applied";
+            return Err(Failure::new(ProblemCode::Forbidden, detail, "ask an operator"));
         }
         TableOutcome::Invalid => return Err(translate::strange_reply()),
     }
@@ -182,4 +170,28 @@ fn read_hash(text: &str) -> Result<Hash, Failure> {
             "send 64 hex digits, as `sha256sum` prints them",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::access::Grant;
+    use quorate_machine::Registry;
+
+    use crate::routes::tests::Guarded;
+
+    /// Regression test: both requests passed the check for the last operator, and the empty table made every certificate an operator.
+    #[tokio::test]
+    async fn concurrent_revocations_leave_an_operator() {
+        for paths in [["/v1/principals/p1", "/v1/principals/p0"], ["/v1/principals/p0", "/v1/principals/p1"]]
+        {
+            let guarded = Guarded::start(&[Grant::operator(), Grant::operator()], 4).await;
+            let answers = tokio::join!(
+                guarded.ask("DELETE", paths[0], &[("authorization", "Bearer p0")], ""),
+                guarded.ask("DELETE", paths[1], &[("authorization", "Bearer p1")], ""),
+            );
+            assert!((answers.0.0 == 200) != (answers.1.0 == 200), "{answers:?}");
+            assert_eq!(guarded.app.node.read(Registry::principals).await.unwrap().len(), 1);
+            guarded.server.shutdown().await;
+        }
+    }
 }

@@ -27,9 +27,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
                 call.needs_reason(reason)?;
                 Box::pin(app.needs_level("setting a state by force needs", CONTEXT_LEVEL)).await?;
             }
-            let knows_roles = app.node.inspect(|status| status.feature_level) >= u64::from(CONTEXT_LEVEL);
-            let caller = call.caller.as_ref().filter(|_| knows_roles);
-            let roles = caller.map(|caller| roles_for(&caller.grants, &machine));
+            let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
             Command::Propose(Proposal { roles, ..proposal })
         }
         Some(signature) => {

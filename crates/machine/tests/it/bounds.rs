@@ -121,3 +121,22 @@ fn a_new_limit_counts_the_instances_of_older_versions() {
         "limit_reached: state \"New\" has its limit of 3 instances"
     );
 }
+
+/// The proposers of one machine must not be able to use up the capacity of all other machines.
+#[test]
+fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
+    for limits in [
+        Limits { instances_max: 10_000, ..Limits::default() },
+        Limits { instances_max: 10_000, bytes_max: 1 << 20, ..Limits::default() },
+    ] {
+        let mut driver = Driver::new(limits);
+        driver.level = 3;
+        driver.define(ORDER);
+        let full = (0..)
+            .map(|id| driver.line(&format!("create lifecycle/{id}")))
+            .find(|r| !r.starts_with("created"));
+        assert!(full.unwrap().starts_with("limit_reached"));
+        assert!(create(&mut driver, "1", r#"{"customer":"c1"}"#).starts_with("created"));
+        assert!(create(&mut driver, "2", r#"{"customer":"c1"}"#).starts_with("limit_reached"));
+    }
+}

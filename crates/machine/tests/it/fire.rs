@@ -2,7 +2,7 @@
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
-use quorate_machine::{Decision, Definition, Meter, StateId, Subject, Wish, fire};
+use quorate_machine::{Decision, Definition, Meter, Payload, StateId, Subject, Wish, fire};
 
 use crate::support::definition;
 
@@ -31,7 +31,13 @@ fn check(state: &str, wish: &str, expect: (Option<u64>, Option<&str>), expected:
         None => Wish::Event(wish.to_owned()),
     };
     let expect = Expect { revision: expect.0, state: expect.1.map(str::to_owned) };
-    let told = match fire(&definition, &Subject::at(state, 7, &Meter::default()), &wish, None, &expect) {
+    let told = match fire(
+        &definition,
+        &Subject::at(state, 7, &Meter::default()),
+        &wish,
+        &Payload::new(None),
+        &expect,
+    ) {
         Decision::Go { event, step } => {
             format!("-{}-> {}", event_name(&definition, event.unwrap()), definition.state_name(step.to))
         }
@@ -133,7 +139,13 @@ fn decide<'a>(
     wish: &Wish,
 ) -> Result<Option<(&'a str, &'a str)>, RejectionCode> {
     let state: StateId = definition.state(state).unwrap();
-    match fire(definition, &Subject::at(state, 1, &Meter::default()), wish, None, &Expect::default()) {
+    match fire(
+        definition,
+        &Subject::at(state, 1, &Meter::default()),
+        wish,
+        &Payload::new(None),
+        &Expect::default(),
+    ) {
         Decision::Go { event, step } => {
             Ok(Some((event_name(definition, event.unwrap()), definition.state_name(step.to))))
         }

@@ -17,6 +17,7 @@ mod feed;
 mod fire;
 mod fuzz;
 mod incidents;
+mod metering;
 mod migration;
 mod parse;
 mod parse_limits;

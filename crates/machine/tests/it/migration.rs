@@ -48,7 +48,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     }
     driver.line("propose order/2 cancel");
     driver.later_ms += 5 * MINUTE_MS;
-    let due_ms = driver.registry.instance("order", "1").unwrap().deadline_ms;
+    let since_ms = driver.registry.instance("order", "1").unwrap().since_ms;
     let without =
         NEXT.replace("assign.cents = \"ctx.amount * 100\"", "").replace("version = 3", "version = 2");
     assert_eq!(driver.define(&without), "order 2: new");
@@ -71,7 +71,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     let moved = driver.registry.instance("order", "1").unwrap();
     assert_eq!((&*moved.state, moved.revision, moved.version), ("Open", 2, 3));
     assert_eq!(serde_json::Value::Object(moved.context).to_string(), r#"{"cents":3000,"customer":"c1"}"#);
-    assert_eq!(moved.deadline_ms, due_ms, "its time goes on");
+    assert_eq!(moved.deadline_ms, Some(since_ms + 60 * MINUTE_MS), "its timer is not restarted");
     let history = driver.registry.history("order", "1", None, 10).unwrap();
     assert_eq!(history.records.last().unwrap().what, HistoryKind::Migrated { to: "Open".into() });
     assert_eq!(
@@ -113,4 +113,63 @@ fn a_machine_is_deleted_when_its_last_instance_is_gone() {
     );
     assert_eq!(driver.registry.bytes(), Registry::new().bytes());
     assert_eq!(driver.define(ORDER), "order 1: new");
+}
+
+/// A machine whose state A has the given keys.
+fn timed(driver: &mut Driver, version: u64, state: &str) {
+    let text = format!(
+        "format = 1\nmachine = \"t\"\nversion = {version}\ninitial = \"N\"\n\
+         context.minutes = {{ type = \"int\", default = 30 }}\nstates.N.on.go = \"A\"\n[states.A]\n{state}"
+    );
+    assert_eq!(driver.define(&text), format!("t {version}: new"));
+}
+
+/// Regression test: an instance that was migrated from `retain = "5s"` to ten years was deleted after five seconds.
+#[test]
+fn the_new_version_decides_how_long_a_running_timer_lasts() {
+    let retain = |time: &str| format!("type = \"final\"\nretain = \"{time}\"");
+    let timeout = |time: &str| format!("timeout = \"{time}\"\nonTimeout = \"N\"");
+    let (forever, no_timeout) = (|| "type = \"final\"".to_owned(), || "on.back = \"N\"".to_owned());
+    // The instance enters A at minute 0. Migrations follow at the minutes 10 and 20. The number is the minute of the deadline after the last one.
+    for (versions, expected) in [
+        (vec![retain("15m"), retain("3650d")], Some(3_650 * 24 * 60)),
+        (vec![retain("3650d"), retain("15m")], Some(15)),
+        (vec![retain("3650d"), retain("1m")], Some(10)),
+        (vec![retain("15m"), forever()], None),
+        (vec![forever(), retain("15m")], Some(15)),
+        (vec![timeout("15m"), timeout("1h")], Some(60)),
+        (vec![timeout("1h"), timeout("15m")], Some(15)),
+        (vec![timeout("1h"), timeout("ctx.minutes * 60000")], Some(30)),
+        (vec![timeout("15m"), no_timeout()], None),
+        // A timer that a migration has started keeps counting from that migration.
+        (vec![no_timeout(), timeout("15m"), timeout("1h")], Some(70)),
+        (vec![timeout("15m"), retain("15m"), retain("1h")], Some(70)),
+    ] {
+        let mut driver = driver();
+        timed(&mut driver, 1, &versions[0]);
+        driver.line("create t/1");
+        driver.line("propose t/1 go");
+        let entered_ms = driver.now_ms();
+        for (version, state) in (2..).zip(&versions[1..]) {
+            timed(&mut driver, version, state);
+            // The definition and the migration take one second each.
+            driver.later_ms += 10 * MINUTE_MS - 2_000;
+            let reply = told(&driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None }));
+            assert_eq!(reply, format!("1 in version {version}, 0 not"));
+            let bytes = bytes_of(&driver.registry);
+            driver.registry.restore(&mut &bytes[..]).unwrap();
+        }
+        let expected_ms = expected.map(|minute| entered_ms + minute * MINUTE_MS);
+        assert_eq!(driver.registry.instance("t", "1").unwrap().deadline_ms, expected_ms, "{versions:?}");
+        assert_eq!(driver.registry.wake_at_ms(), expected_ms, "{versions:?}");
+    }
+}
+
+/// Regression test: only the server checked this, against a state that could be out of date.
+#[test]
+fn a_definition_that_renames_an_unknown_state_is_refused_in_apply() {
+    let mut driver = driver();
+    let wrong = NEXT.replace("states.New = ", "states.Nwe = ");
+    assert_eq!(driver.define(&wrong), "order 3: version 1 has no state Nwe");
+    assert_eq!(driver.define(NEXT), "order 3: new");
 }

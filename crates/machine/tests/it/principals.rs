@@ -1,7 +1,9 @@
 //! The table of principals: its rules, its feature level, and its storage in snapshots.
 
 use quorate_api::access::Role;
-use quorate_machine::{AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, snapshot_totals};
+use quorate_machine::{
+    AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, Requester, snapshot_totals,
+};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::snapshot::bytes_of;
@@ -66,4 +68,50 @@ fn a_snapshot_has_the_principals_and_without_them_the_form_of_the_first_level() 
         assert_eq!(revoke(&mut driver, name), "Done");
     }
     assert_eq!(bytes_of(&driver.registry), old);
+}
+
+/// A change by the holder of the certificate `caller`; `None` stands for a node.
+fn change_by(driver: &mut Driver, caller: Option<&str>, change: AccessChange) -> String {
+    let requester = Requester { name: caller.map(str::to_owned), token: None, has_static_operator: false };
+    told(&driver.apply(&Command::AccessBy { change, requester }))
+}
+
+/// Regression test: the server checked these rules before proposing, so concurrent requests passed them together.
+#[test]
+fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
+    let add = |name: &str, role: &str| {
+        let principal = Principal { token: None, grants: vec![role.parse().unwrap()], key: None };
+        AccessChange::Add { name: name.to_owned(), principal }
+    };
+    let revoke = |name: &str| AccessChange::Revoke { name: name.to_owned() };
+    let mut driver = Driver::new(Limits::default());
+    driver.level = 2;
+    for (step, (caller, change, expected)) in [
+        (Some("ann"), add("ann", "reader"), "NoOperator"),
+        (Some("ann"), add("bob", "operator"), "Lockout"),
+        // Two certificates claim the open cluster at the same time.
+        (Some("ann"), add("ann", "operator"), "Done"),
+        (Some("bob"), add("bob", "operator"), "Forbidden"),
+        // Two operators revoke each other, and the loser tries to come back.
+        (Some("ann"), add("bob", "operator"), "Done"),
+        (Some("ann"), revoke("bob"), "Done"),
+        (Some("bob"), revoke("ann"), "Forbidden"),
+        (Some("bob"), add("back", "operator"), "Forbidden"),
+        // Two operators revoke themselves.
+        (Some("ann"), add("bob", "operator"), "Done"),
+        (Some("bob"), revoke("bob"), "Done"),
+        (Some("ann"), revoke("ann"), "NoOperator"),
+        (None, revoke("ann"), "NoOperator"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        assert_eq!(change_by(&mut driver, caller, change), expected, "step {step}");
+    }
+    let mut revoke_ann = |name: Option<&str>, token| {
+        let requester = Requester { name: name.map(str::to_owned), token, has_static_operator: true };
+        told(&driver.apply(&Command::AccessBy { change: revoke("ann"), requester }))
+    };
+    assert_eq!(revoke_ann(Some("ann"), Some(Hash([1; 32]))), "Forbidden", "an old token of the same name");
+    assert_eq!(revoke_ann(None, None), "Done", "the settings name an operator");
 }

@@ -142,6 +142,9 @@ pub(crate) fn told(reply: &Reply) -> String {
                 DefineOutcome::VersionTaken { .. } => "version taken".to_owned(),
                 DefineOutcome::NotNewer { latest } => format!("not newer than {latest}"),
                 DefineOutcome::HashMismatch { .. } => "hash mismatch".to_owned(),
+                DefineOutcome::UnknownOldState { state, version } => {
+                    format!("version {version} has no state {state}")
+                }
                 DefineOutcome::Invalid => "invalid".to_owned(),
                 DefineOutcome::LimitReached { definitions_max } => format!("limit {definitions_max} reached"),
                 DefineOutcome::Full { bytes_max } => format!("limit of {bytes_max} bytes reached"),

@@ -195,6 +195,7 @@ impl Jobs {
             Command::Migrate { .. } => Ok(self.migrate(now_ms)),
             Command::Define { .. }
             | Command::Access(_)
+            | Command::AccessBy { .. }
             | Command::Signed(_)
             | Command::Hook { .. }
             | Command::Drop { .. } => {
@@ -273,6 +274,8 @@ impl Jobs {
                 first(2).clone_into(&mut job.state);
             }
             (job.version, job.revision, job.tries) = (2, job.revision + 1, job.tries + 10);
+            // The timer keeps its start and gets the duration of the new version.
+            job.deadline_ms = job.limit_ms().map(|limit_ms| (job.since_ms + limit_ms).max(now_ms));
             self.told.push(job.text());
             moved += 1;
         }
@@ -353,16 +356,21 @@ impl Job {
         format!("{} {} r{}", self.id, self.state, self.revision)
     }
 
-    fn enter(&mut self, state: &str, now_ms: u64) {
-        let limit_ms = match (state, self.version) {
+    /// The timeout or the retention period of the job's state.
+    fn limit_ms(&self) -> Option<u64> {
+        match (self.state.as_str(), self.version) {
             ("Running", 1) => Some(300),
             ("Running", _) => Some(500),
-            ("Done", _) => Some(900),
+            ("Done", 1) => Some(900),
+            ("Done", _) => Some(600),
             _ => None,
-        };
+        }
+    }
+
+    fn enter(&mut self, state: &str, now_ms: u64) {
         state.clone_into(&mut self.state);
         self.revision += 1;
-        (self.since_ms, self.deadline_ms) = (now_ms, limit_ms.map(|limit_ms| now_ms + limit_ms));
+        (self.since_ms, self.deadline_ms) = (now_ms, self.limit_ms().map(|limit_ms| now_ms + limit_ms));
     }
 }
 
@@ -423,7 +431,9 @@ pub(crate) fn is_job(command: &Command) -> bool {
         | Command::Migrate { machine, .. } => machine,
         Command::Propose(proposal) => &proposal.machine,
         Command::Take(take) => &take.machine,
-        Command::Access(_) | Command::Signed(_) | Command::Hook { .. } => return false,
+        Command::Access(_) | Command::AccessBy { .. } | Command::Signed(_) | Command::Hook { .. } => {
+            return false;
+        }
     };
     machine == MACHINE
 }
@@ -480,10 +490,14 @@ fn next_id(rng: &mut Rng) -> String {
 fn define(version: u64) -> Command {
     let (first, limit) =
         (first(version), if version == 1 { r#"max = 1, per = "ctx.owner""# } else { "max = 2" });
-    let (timeout, migration) = if version == 1 {
-        ("300ms", "")
+    let (timeout, retain, migration) = if version == 1 {
+        ("300ms", "900ms", "")
     } else {
-        ("500ms", "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\nassign.tries = \"ctx.tries + 10\"")
+        (
+            "500ms",
+            "600ms",
+            "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\nassign.tries = \"ctx.tries + 10\"",
+        )
     };
     let text = format!(
         r#"
@@ -507,7 +521,7 @@ fn define(version: u64) -> Command {
         on.retry = {{ target = "{first}", assign.tries = "0" }}
         [states.Done]
         type = "final"
-        retain = "900ms"
+        retain = "{retain}"
         {migration}
         "#
     );

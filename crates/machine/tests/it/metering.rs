@@ -1,0 +1,195 @@
+//! The work of one log entry is bounded, whatever the command, the definition and the state.
+//!
+//! The tests count work instead of timing it: the bytes that `apply` allocates (a measure that does not depend on the meter under test), and the
+//! number of instances that one entry handles.
+
+use quorate_machine::{Command, Limits, Migrated, Reply, Take};
+use serde_json::json;
+
+use crate::contexts::MINUTE_MS;
+use crate::support::{Driver, propose, told};
+
+const MIB: u64 = 1 << 20;
+
+fn define(driver: &mut Driver, version: u64, body: &str) {
+    let text = format!("format = 1\nmachine = \"m\"\nversion = {version}\ninitial = \"A\"\n{body}");
+    assert_eq!(driver.define(&text), format!("m {version}: new"));
+}
+
+fn machine(body: &str) -> Driver {
+    let mut driver = Driver::new(Limits::default());
+    driver.level = 4;
+    define(&mut driver, 1, body);
+    driver
+}
+
+fn create(driver: &mut Driver, ids: std::ops::Range<u64>) {
+    ids.for_each(|id| assert!(driver.line(&format!("create m/{id}")).starts_with("created")));
+}
+
+/// Applies a command. Returns its reply as text, and the number of bytes that were allocated meanwhile.
+fn measure(driver: &mut Driver, command: &Command) -> (String, u64) {
+    let mut reply = String::new();
+    let counted = allocation_counter::measure(|| reply = told(&driver.apply(command)));
+    (reply, counted.bytes_total)
+}
+
+fn take(condition: Option<&str>, data: Option<String>) -> Command {
+    let (machine, state, event) = ("m".to_owned(), "A".to_owned(), "go".to_owned());
+    Command::Take(Take { machine, state, event, condition: condition.map(str::to_owned), data, roles: None })
+}
+
+fn migrate(driver: &mut Driver, after: Option<String>) -> Migrated {
+    match driver.apply(&Command::Migrate { machine: "m".to_owned(), after }) {
+        Reply::Migrated(migrated) => migrated,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// A machine in which `events` events lead from A to A. Each declares a payload, and only the last one accepts the proposal.
+fn many_events(events: usize) -> Driver {
+    let event = |n| {
+        let guard = if n + 1 == events { "size(event.l) > 0" } else { "size(event.l) == 0" };
+        format!(
+            "events.e{n:04}.payload.l = {{ type = \"list\", items = \"int\" }}\n\
+             states.A.on.e{n:04} = {{ target = \"A\", guard = \"{guard}\" }}\n"
+        )
+    };
+    let mut driver = machine(&(0..events).map(event).collect::<String>());
+    create(&mut driver, 0..1);
+    driver
+}
+
+fn numbers() -> String {
+    json!({ "l": vec![7; 4_000] }).to_string()
+}
+
+/// A list that is expensive to measure, because each string has its own length.
+fn strings() -> String {
+    format!("{{ type = \"list\", items = \"string\", default = {} }}", json!(vec![""; 4_000]))
+}
+
+#[test]
+fn data_is_parsed_once_however_many_events_are_tried() {
+    let command = propose(&format!("m/0 >A data={}", numbers()));
+    let (_, for_one) = measure(&mut many_events(1), &command);
+    let (reply, for_many) = measure(&mut many_events(500), &command);
+    assert_eq!(reply, "A -e0499-> A r2");
+    assert!(for_many < 2 * for_one, "{for_many} bytes for 500 events, {for_one} for one");
+}
+
+#[test]
+fn data_is_parsed_once_however_many_instances_are_tried() {
+    let mut driver = machine(
+        "events.go.payload.l = { type = \"list\", items = \"int\" }\n\
+         states.A.on.go = { target = \"A\", guard = \"size(event.l) == 0\" }",
+    );
+    let command = take(None, Some(numbers()));
+    create(&mut driver, 0..1);
+    let (_, for_one) = measure(&mut driver, &command);
+    create(&mut driver, 1..1_000);
+    let (reply, for_many) = measure(&mut driver, &command);
+    assert_eq!(reply, "nothing");
+    assert!(for_many < 2 * for_one, "{for_many} bytes for 1,000 instances, {for_one} for one");
+}
+
+/// Regression test: this transaction of 1 MB held up every node for seconds, and again at each restart.
+#[test]
+fn a_transaction_that_tries_too_many_events_is_rejected_and_rolled_back() {
+    let mut driver = many_events(100);
+    let steps = vec![propose(&format!("m/0 >A data={}", numbers())); 128];
+    let (reply, bytes) = measure(&mut driver, &Command::Transact(steps));
+    assert!(bytes < 128 * MIB, "{bytes} bytes");
+    assert!(reply.contains(": cost_exceeded"), "{reply}");
+    assert_eq!(driver.registry.instance("m", "0").unwrap().revision, 1);
+}
+
+#[test]
+fn the_largest_ordinary_transaction_fits_the_budget() {
+    let mut driver = many_events(1);
+    // A full history makes the copy for the rollback as expensive as it gets.
+    (0..1_000).for_each(|_| drop(driver.line(r#"propose m/0 e0000 data={"l":[1]}"#)));
+    let steps = vec![propose(&format!("m/0 e0000 data={}", numbers())); 128];
+    let reply = told(&driver.apply(&Command::Transact(steps)));
+    assert!(reply.ends_with("A -e0000-> A r1129"), "{reply}");
+}
+
+#[test]
+fn transitions_without_guards_are_metered() {
+    let event = |n| format!("states.A.on.e{n} = {{ target = \"B\", assign.n = \"1\" }}\n");
+    let mut driver = machine(&format!(
+        "context.n = {{ type = \"int\", default = 0 }}\ncontext.l = {}\nstates.B.limit.max = 1\n{}",
+        strings(),
+        (0..1_000).map(event).collect::<String>()
+    ));
+    create(&mut driver, 0..2);
+    assert_eq!(driver.line("propose m/0 e0"), "A -e0-> B r2");
+    let reply = driver.line("propose m/1 >B");
+    assert!(reply.starts_with("cost_exceeded"), "{reply}");
+}
+
+#[test]
+fn large_instances_make_batches_of_timeouts_and_migrations_smaller() {
+    let body = format!(
+        "context.l = {}\nstates.A = {{ timeout = \"1d\", onTimeout = \"B\" }}\n[states.B]",
+        strings()
+    );
+    let mut driver = machine(&body);
+    create(&mut driver, 0..500);
+    driver.later_ms += 24 * 60 * MINUTE_MS;
+    assert!(driver.wakes() > 1, "one entry handled all timeouts");
+    assert_eq!(driver.registry.count("m").unwrap().states["B"], 500);
+
+    define(&mut driver, 2, &body);
+    let mut batch = migrate(&mut driver, None);
+    assert!((1..500).contains(&batch.moved), "{batch:?}");
+    let mut moved = batch.moved;
+    while batch.next.is_some() {
+        batch = migrate(&mut driver, batch.next);
+        moved += batch.moved;
+    }
+    assert_eq!(moved, 500);
+}
+
+#[test]
+fn a_migration_pays_for_each_version_that_it_passes() {
+    let field = |n| format!("context.f{n} = {{ type = \"int\", default = 0 }}\n");
+    let body = format!("{}[states.A]\n", (0..64).map(field).collect::<String>());
+    let mut driver = machine(&body);
+    create(&mut driver, 0..20);
+    (2..=100).for_each(|version| define(&mut driver, version, &body));
+    let batch = migrate(&mut driver, None);
+    assert!((1..20).contains(&batch.moved) && batch.next.is_some(), "{batch:?}");
+
+    // A chain that is too long for one entry fails, and a version with `migrate.from` is the shortcut.
+    (101..=1_000).for_each(|version| define(&mut driver, version, &body));
+    let (_, failure) = migrate(&mut driver, None).failure.unwrap();
+    assert_eq!(failure.reason.code().as_str(), "cost_exceeded");
+    define(&mut driver, 1_001, &format!("{body}[migrate]\nfrom = 1"));
+    assert_eq!(migrate(&mut driver, None).moved, 20 - batch.moved);
+}
+
+#[test]
+fn a_take_pays_for_parsing_its_condition_for_each_version() {
+    let body = "states.A.on.go = \"A\"";
+    let mut driver = machine(body);
+    for version in 2..=100 {
+        create(&mut driver, version..version + 1);
+        define(&mut driver, version, body);
+    }
+    let condition = format!("false && 0 in [{}]", ["1"; 2_000].join(","));
+    let (reply, _) = measure(&mut driver, &take(Some(&condition), None));
+    assert!(reply.starts_with("cost_exceeded"), "{reply}");
+    assert_eq!(measure(&mut driver, &take(Some("false"), None)).0, "nothing");
+}
+
+/// Workers wait behind a state that is at its limit. Old versions must not make that too expensive.
+#[test]
+fn checking_a_limit_costs_the_same_with_many_versions() {
+    let body = "states.A.on.go = \"B\"\nstates.B.limit.max = 1";
+    let mut driver = machine(body);
+    (2..=200).for_each(|version| define(&mut driver, version, body));
+    create(&mut driver, 0..1_001);
+    assert!(measure(&mut driver, &take(None, None)).0.starts_with("took 0"));
+    assert_eq!(measure(&mut driver, &take(None, None)).0, "nothing");
+}

@@ -223,6 +223,9 @@ impl Client {
     /// `POST /v1/machines/{machine}/take`: proposes an event to the oldest instance in a state. If there is none, the call
     /// waits for one. A repeated call with the same request id gets the same instance.
     ///
+    /// A worker must send the last revision that it received as `expect.revision` with every later proposal, heartbeats included. Otherwise it can
+    /// change a job that has passed to another worker.
+    ///
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
     pub async fn take(

@@ -376,8 +376,7 @@ mod tests {
         let guarded = Guarded::start(&[], 4).await;
         let begin = |name: &str| {
             let (client, age) = (Some(ClientId::Principal(name.into())), Duration::ZERO);
-            let headers =
-                WriteHeaders { request_id: None, age, actor: None, trace: None, client, bytes: 1 << 20 };
+            let headers = WriteHeaders { age, client, bytes: 1 << 20, ..WriteHeaders::default() };
             let command = Command::Create { machine: "lifecycle".into(), id: name.into(), context: None };
             guarded.app.begin(headers, command, false, None)
         };

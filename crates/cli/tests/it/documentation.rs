@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cli::{Run, quorate};
+use crate::cli::{Run, quorate, write};
 use crate::cluster::{COMMAND_TIMEOUT, Dev};
 use crate::recover::Server;
 
@@ -101,24 +101,29 @@ fn without_numbers_of_json(word: &str) -> String {
     word
 }
 
+/// Runs a shell script in `dir`, with the binary under test in its `PATH`.
+fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
+    let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
+    let folder = program.parent().expect("the program lies in a folder").to_string_lossy();
+    let output = Command::new("sh")
+        .args(["-c", script])
+        .env_clear()
+        .env("PATH", format!("{folder}:/usr/bin:/bin"))
+        .env("QUORATE_ENDPOINTS", endpoints)
+        .env("QUORATE_TIMEOUT", COMMAND_TIMEOUT)
+        .current_dir(dir)
+        .output()
+        .expect("a shell runs");
+    Run::of(&output)
+}
+
 /// Runs the example commands of a documentation page, with `dir` as the working directory. Compares their output with the output shown on the page. A
 /// command must fail if and only if the page shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on the page
 /// instead.
 fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
-    let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
-    let folder = program.parent().expect("the program lies in a folder").to_string_lossy();
     for Example { command, said } in examples {
         let bare = command.strip_suffix("; echo $?");
-        let output = Command::new("sh")
-            .args(["-c", bare.unwrap_or(&command)])
-            .env_clear()
-            .env("PATH", format!("{folder}:/usr/bin:/bin"))
-            .env("QUORATE_ENDPOINTS", endpoints)
-            .env("QUORATE_TIMEOUT", COMMAND_TIMEOUT)
-            .current_dir(dir)
-            .output()
-            .expect("a shell runs");
-        let run = Run::of(&output);
+        let run = shell(bare.unwrap_or(&command), dir, endpoints);
         let code = if bare.is_some() { format!("{}\n", run.code) } else { String::new() };
         let now = format!("{}{}{code}", run.stdout, run.stderr);
         assert_eq!(masked(&now), masked(&said), "$ {command}\nsays now:\n{now}");
@@ -176,4 +181,46 @@ fn the_page_of_a_lost_quorum_leads_to_a_cluster_that_serves() {
     assert_eq!((members.len(), members[0]["role"].as_str()), (1, Some("leader")), "one node, which leads");
     let last = survey["survivors"][0]["last"]["index"].as_u64().expect("an entry");
     assert_eq!(members[0]["last"], last + 2, "LAST is what the survey said, and two more");
+}
+
+/// Regression test: the documented heartbeat had no `--expect-revision`. A worker that had lost its lease renewed the lease of its successor, learned
+/// the new revision, and finished the job in its place.
+#[test]
+fn the_documented_job_worker_is_fenced() {
+    let page = page("machines.md");
+    let block = |heading: &str, language: &str| {
+        let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the page has the section");
+        let (_, rest) = section.split_once(&format!("```{language}\n")).expect("the section has the block");
+        rest.split_once("```").expect("the block ends").0
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
+    dev.run(&["apply", &write(dir.path(), "download.toml", block("Job queue", "toml"))]).check(0, &[]);
+    let [create, take, heartbeat, finish] = block("Job queue", "sh").lines().collect::<Vec<_>>()[..] else {
+        panic!("the worker has other commands now");
+    };
+    let transaction = block("Transactions", "sh");
+    let delete = "quorate delete download/7 --force --reason test";
+
+    // The worker loses its lease. An operator frees the job as the timeout would, so that the test does not depend on time.
+    for (before, after) in [(None, vec![heartbeat]), (Some(heartbeat), vec![finish, transaction])] {
+        for command in [create, take].into_iter().chain(before) {
+            sh(command).check(0, &[]);
+        }
+        sh("quorate propose download/7 --to Queued --force --reason expired").check(0, &[]);
+        sh(take).check(0, &["out:download/7"]);
+        for command in after {
+            sh(command).check(4, &["err:conflict"]);
+        }
+        sh(delete).check(0, &[]);
+    }
+    // The worker keeps its lease.
+    for last in [finish, transaction] {
+        for command in [create, take, heartbeat] {
+            sh(command).check(0, &[]);
+        }
+        sh(last).check(0, &["out:Done"]);
+        sh(delete).check(0, &[]);
+    }
 }

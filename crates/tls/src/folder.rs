@@ -3,7 +3,6 @@
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -11,12 +10,14 @@ use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme, version,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    RootCertStore, ServerConfig, SignatureScheme, version,
 };
 
+use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
 use crate::tls::Shown;
 
@@ -36,18 +37,20 @@ pub(crate) struct Files {
 pub(crate) struct Loaded {
     pub(crate) files: Files,
     pub(crate) own: Name,
-    own_chain: Vec<CertificateDer<'static>>,
+    pub(crate) expiry: Expiry,
     pub(crate) authority: Arc<Authority>,
     /// The TLS configuration for connections from other nodes.
     pub(crate) from_nodes: Arc<ServerConfig>,
     /// The TLS configuration for connections to other nodes.
     pub(crate) to_nodes: Arc<ClientConfig>,
+    /// The TLS configuration for requests to the API of other nodes.
+    pub(crate) to_node_apis: ClientTls,
     /// The TLS configuration for connections from clients.
     pub(crate) from_clients: Arc<ServerConfig>,
 }
 
 /// The certificate authority that signs all certificates of the cluster.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Authority {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
@@ -88,8 +91,14 @@ fn certificates(bytes: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>
 }
 
 fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(bytes)
-        .map_err(|error| TlsError(format!("{KEY_FILE} is not a private key in PEM form: {error}")))
+    let key = PrivateKeyDer::from_pem_slice(bytes)
+        .map_err(|error| TlsError(format!("{KEY_FILE} is not a private key in PEM form: {error}")))?;
+    match provider().key_provider.load_private_key(key.clone_key()) {
+        Ok(_) => Ok(key),
+        Err(_) => {
+            Err(TlsError(format!("{KEY_FILE} has an unsupported algorithm or key size: use {KEY_TYPES}")))
+        }
+    }
 }
 
 /// The certificates of a client.
@@ -100,7 +109,8 @@ impl ClientTls {
     /// Reads a folder. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client presents its certificate.
     ///
     /// # Errors
-    /// If a file is missing or invalid.
+    /// If a file is missing or invalid, or if no node would accept the certificate: it has no
+    /// `quorate://` name, is not valid for client authentication, or uses an unsupported algorithm.
     pub fn open(folder: &Path) -> Result<ClientTls, TlsError> {
         let in_folder = |error: TlsError| TlsError(format!("{}: {error}", folder.display()));
         client_config(folder).map(|config| ClientTls(Arc::new(config))).map_err(in_folder)
@@ -143,8 +153,8 @@ impl Default for ClientTls {
 )]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // Key exchange with P-384 costs milliseconds and another round trip. Servers would choose it if they could, so it is not offered.
-    provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
+    // P-384 is slow, so it comes last. Some webhook servers and clients support nothing else.
+    provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(provider)
 }
 
@@ -157,15 +167,34 @@ fn client_config(folder: &Path) -> Result<ClientConfig, TlsError> {
         .with_root_certificates(Arc::clone(&authority.roots));
     match files.own {
         None => Ok(builder.with_no_client_auth()),
-        Some((chain, key)) => builder
-            .with_client_auth_cert(certificates(&chain, CERTIFICATE_FILE)?, own_key(&key)?)
-            .map_err(unfit),
+        Some((chain, key)) => {
+            let chain = certificates(&chain, CERTIFICATE_FILE)?;
+            name_in(&chain).map_err(|why| unusable(&why))?;
+            // The node decides about issuer and validity: its CAs and its clock may differ from ours.
+            if let Err(error) = authority.check_client(&chain, UnixTime::now())
+                && let Error::InvalidCertificate(
+                    CertificateError::InvalidPurposeContext { .. }
+                    | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                    | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+                ) = error
+            {
+                return Err(unusable(&in_words(&error)));
+            }
+            builder.with_client_auth_cert(chain, own_key(&key)?).map_err(unfit)
+        }
     }
+}
+
+fn unusable(why: &str) -> TlsError {
+    TlsError(format!("{CERTIFICATE_FILE}: {why}"))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn unfit(error: Error) -> TlsError {
-    TlsError(format!("{CERTIFICATE_FILE} and {KEY_FILE} cannot be used: {error}"))
+    if matches!(error, Error::InconsistentKeys(_)) {
+        return TlsError(format!("{KEY_FILE} does not belong to {CERTIFICATE_FILE}"));
+    }
+    TlsError(format!("{CERTIFICATE_FILE} and {KEY_FILE} cannot be used: {}", in_words(&error)))
 }
 
 impl Loaded {
@@ -183,51 +212,39 @@ impl Loaded {
                 "{CERTIFICATE_FILE} is for {holder}, and a node needs its own: give it the folder that `quorate cert node` makes"
             )));
         }
-        let own = authority.check_server(&own_chain, UnixTime::now()).map_err(|error| in_words(&error));
-        let own = own.and_then(|()| name_in(&own_chain));
-        let own = own.map_err(|why| TlsError(format!("{CERTIFICATE_FILE}: {why}")))?;
+        let own = name_in(&own_chain).map_err(|why| unusable(&why))?;
+        // A node is the TLS server on some peer connections and the TLS client on others.
+        let now = UnixTime::now();
+        let checked =
+            authority.check_server(&own_chain, now).and_then(|()| authority.check_client(&own_chain, now));
+        checked.map_err(|error| unusable(&in_words(&error)))?;
         let own_key = own_key(key)?;
-        let server = |needs_certificate: bool| {
-            let clients = if needs_certificate {
-                Arc::clone(&authority.clients)
-            } else {
-                let (roots, provider) = (Arc::clone(&authority.roots), Arc::clone(&authority.provider));
-                let clients = WebPkiClientVerifier::builder_with_provider(roots, provider);
-                let clients = clients.allow_unauthenticated().build();
-                clients.map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?
-            };
-            let builder = ServerConfig::builder_with_provider(Arc::clone(&authority.provider));
-            let versions = if needs_certificate { &[&version::TLS13][..] } else { rustls::ALL_VERSIONS };
-            let builder = builder.with_protocol_versions(versions).map_err(unfit)?;
-            let builder = builder.with_client_cert_verifier(clients);
+        let provider = || Arc::clone(&authority.provider);
+        let server = |versions, verifier| {
+            let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
+            let builder = builder.map_err(unfit)?.with_client_cert_verifier(verifier);
             builder.with_single_cert(own_chain.clone(), own_key.clone_key()).map_err(unfit)
         };
-        let mut from_clients = server(false)?;
+        let client = |verifier: Arc<dyn ServerCertVerifier>| {
+            let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(TLS13_ONLY);
+            let builder = builder.map_err(unfit)?.dangerous().with_custom_certificate_verifier(verifier);
+            builder.with_client_auth_cert(own_chain.clone(), own_key.clone_key()).map_err(unfit)
+        };
+        let api = Arc::new(ApiVerifier { authority: Arc::clone(&authority), domain: own.domain.clone() });
+        let mut from_clients = server(rustls::ALL_VERSIONS, Arc::clone(&api) as _)?;
         from_clients.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let mut to_nodes = ClientConfig::builder_with_provider(Arc::clone(&authority.provider))
-            .with_protocol_versions(&[&version::TLS13])
-            .map_err(unfit)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::clone(&authority) as Arc<dyn ServerCertVerifier>)
-            .with_client_auth_cert(own_chain.clone(), own_key.clone_key())
-            .map_err(unfit)?;
+        let mut to_nodes = client(Arc::clone(&authority) as _)?;
         to_nodes.enable_sni = false;
-        let (from_nodes, from_clients) = (Arc::new(server(true)?), Arc::new(from_clients));
         Ok(Loaded {
+            expiry: authority.expiry(&own_chain, &certificates(&files.authority, CA_FILE)?, now),
+            from_nodes: Arc::new(server(TLS13_ONLY, Arc::clone(&authority.clients))?),
+            to_nodes: Arc::new(to_nodes),
+            to_node_apis: ClientTls(Arc::new(client(api)?)),
+            from_clients: Arc::new(from_clients),
             files,
             own,
-            own_chain,
             authority,
-            from_nodes,
-            to_nodes: Arc::new(to_nodes),
-            from_clients,
         })
-    }
-
-    /// Whether this node's certificate will still be valid after the duration `time`, counted from now.
-    pub(crate) fn is_valid_in(&self, time: Duration) -> bool {
-        let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + time);
-        self.authority.check_server(&self.own_chain, then).is_ok()
     }
 }
 
@@ -259,6 +276,17 @@ impl Authority {
 }
 
 impl Authority {
+    /// When `chain` expires. During a CA rotation `roots` holds several CAs; only those that have
+    /// signed the chain count.
+    fn expiry(&self, chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>], now: UnixTime) -> Expiry {
+        let issuers = roots.iter().filter(|root| {
+            let mut alone = RootCertStore::empty();
+            alone.add((*root).clone()).is_ok()
+                && Authority { roots: Arc::new(alone), ..self.clone() }.check_server(chain, now).is_ok()
+        });
+        Expiry::of(chain, issuers)
+    }
+
     /// Checks that the certificate from an earlier handshake would still be accepted now.
     pub(crate) fn check(&self, shown: &Shown) -> Result<(), Error> {
         let now = UnixTime::now();
@@ -273,11 +301,119 @@ impl Authority {
 /// The name in a certificate. The caller has checked the signature.
 pub(crate) fn name_in(chain: &[CertificateDer<'_>]) -> Result<Name, String> {
     let own = chain.first().ok_or("there is no certificate")?;
-    let own = webpki::EndEntityCert::try_from(own).map_err(|error| error.to_string())?;
+    let own = webpki::EndEntityCert::try_from(own).map_err(|error| webpki_problem(&error))?;
     let name = own.valid_uri_names().find_map(Name::parse);
     name.ok_or_else(|| {
-        "the certificate names no node and no client; `quorate cert` makes one that does".into()
+        "the certificate names no node and no client: it needs a subject alternative name of type URI, \
+         quorate://DOMAIN/node/ID or quorate://DOMAIN/client/NAME"
+            .into()
     })
+}
+
+/// The holder of a certificate that must belong to `domain`. The caller has checked the signature.
+pub(crate) fn holder_in(chain: &[CertificateDer<'_>], domain: &str) -> Result<Holder, String> {
+    let name = name_in(chain)?;
+    if name.domain != domain {
+        return Err(format!("the certificate is for the domain {}, not {domain}", name.domain));
+    }
+    Ok(name.holder)
+}
+
+/// Verifies the certificates on API connections, including their names. Rejecting a name during the
+/// handshake sends the other side an alert, so it knows that no request was read.
+#[derive(Debug)]
+struct ApiVerifier {
+    authority: Arc<Authority>,
+    domain: String,
+}
+
+fn rejected(why: String) -> Error {
+    CertificateError::Other(OtherError(Arc::new(TlsError(why)))).into()
+}
+
+impl ClientCertVerifier for ApiVerifier {
+    /// A client may use a token instead.
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.authority.clients.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.authority.clients.verify_client_cert(own, others, now)?;
+        holder_in(std::slice::from_ref(own), &self.domain).map(|_| verified).map_err(rejected)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authority.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authority.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.authority.supported_verify_schemes()
+    }
+}
+
+/// Accepts any node of the domain, at any address.
+impl ServerCertVerifier for ApiVerifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        address: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verified = self.authority.verify_server_cert(own, others, address, ocsp, now)?;
+        match holder_in(std::slice::from_ref(own), &self.domain).map_err(rejected)? {
+            Holder::Node(_) => Ok(verified),
+            client @ Holder::Client(_) => {
+                Err(rejected(format!("the certificate is for {client}, not for a node")))
+            }
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authority.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authority.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.authority.supported_verify_schemes()
+    }
 }
 
 /// Verifies that the cluster's certificate authority has signed the certificate of a node. The host name is not checked, because
@@ -354,6 +490,7 @@ pub fn tls_failure(error: &(dyn std::error::Error + 'static)) -> Option<TlsFailu
                         | Alert::CertificateRequired
                         | Alert::UnknownCA
                         | Alert::AccessDenied
+                        | Alert::DecryptError
                 )
             );
             return Some(TlsFailure { reason: in_words(found), refused });
@@ -373,7 +510,8 @@ pub(crate) fn in_words(error: &Error) -> String {
         Error::InvalidCertificate(wrong) => wrong,
         Error::InvalidMessage(_) => return "the other side does not use TLS".into(),
         Error::AlertReceived(alert) => {
-            return format!("the other side refuses the certificate or the connection ({alert:?})");
+            let hint = alert_hint(*alert);
+            return format!("the other side refuses the certificate or the connection ({alert:?}){hint}");
         }
         Error::NoCertificatesPresented => return "the other side shows no certificate".into(),
         other => return other.to_string(),
@@ -389,10 +527,56 @@ pub(crate) fn in_words(error: &Error) -> String {
         Wrong::UnknownIssuer | Wrong::BadSignature => {
             format!("the authority in {CA_FILE} has not signed the certificate")
         }
+        Wrong::InvalidPurposeContext { required, .. } => {
+            let is_client = *required == rustls::ExtendedKeyPurpose::ClientAuth;
+            let usage = if is_client { "clientAuth" } else { "serverAuth" };
+            format!(
+                "the certificate lacks the extended key usage {usage}: a client needs clientAuth, a node also serverAuth"
+            )
+        }
+        Wrong::UnsupportedSignatureAlgorithmContext { .. }
+        | Wrong::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
+            "the certificate is signed with an unsupported algorithm: the CA must use {KEY_TYPES}, and SHA-256 or SHA-384"
+        ),
+        Wrong::Other(OtherError(other)) => {
+            other.downcast_ref().map_or_else(|| other.to_string(), webpki_problem)
+        }
         other => format!("invalid certificate: {other}"),
     }
 }
 
+/// Explains the errors that `webpki` only reports by the name of the variant.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the library may add variants")]
+fn webpki_problem(error: &webpki::Error) -> String {
+    match error {
+        webpki::Error::UnsupportedCertVersion => {
+            "the certificate is not X.509 v3: issue it with extensions, including a quorate:// name".into()
+        }
+        webpki::Error::CaUsedAsEndEntity => "the certificate is a CA certificate (CA:TRUE)".into(),
+        other => format!("invalid certificate: {other}"),
+    }
+}
+
+/// What a node means by an alert. An alert has no text; only the node's log has the details.
+#[expect(clippy::wildcard_enum_match_arm, reason = "most alerts are not about certificates")]
+fn alert_hint(alert: rustls::AlertDescription) -> &'static str {
+    use rustls::AlertDescription as Alert;
+    match alert {
+        Alert::UnknownCA => ": it does not trust the CA that signed tls.crt",
+        Alert::CertificateExpired => ": by its clock, tls.crt has expired or is not valid yet",
+        Alert::UnsupportedCertificate => ": tls.crt lacks the extended key usage clientAuth or serverAuth",
+        Alert::DecryptError => ": tls.crt is signed by another CA, or with an unsupported algorithm",
+        Alert::CertificateUnknown => {
+            ": tls.crt needs a quorate:// name in the cluster's domain; the node's log has details"
+        }
+        _ => "",
+    }
+}
+
+/// The protocol versions between nodes.
+const TLS13_ONLY: &[&rustls::SupportedProtocolVersion] = &[&version::TLS13];
+/// The keys that `ring` can both sign and verify with.
+const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 /// The certificate of the authority.
 pub(crate) const CA_FILE: &str = "ca.crt";
 /// The file with the certificate of this node or client.

@@ -16,6 +16,7 @@
 //!
 //! Reading order: `name`, `folder` (the files and their checks), `tls` (connections), `issue` (makes certificates).
 
+mod expiry;
 mod folder;
 #[cfg(feature = "issue")]
 pub mod issue;
@@ -23,6 +24,7 @@ mod name;
 mod stream;
 mod tls;
 
+pub use expiry::Expiry;
 pub use folder::{ClientTls, TlsError, TlsFailure, tls_failure};
 pub use name::{Holder, Name};
 pub use stream::Stream;

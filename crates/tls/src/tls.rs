@@ -4,14 +4,16 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::folder::{Files, Loaded, TlsError, in_words, name_in, tls_failure};
+use crate::expiry::Expiry;
+use crate::folder::{ClientTls, Files, Loaded, TlsError, holder_in, in_words, tls_failure};
 use crate::name::{Holder, Name};
 use crate::stream::Stream;
 
@@ -20,6 +22,8 @@ use crate::stream::Stream;
 pub struct Tls {
     folder: Arc<PathBuf>,
     loaded: Arc<watch::Sender<Arc<Loaded>>>,
+    /// The Unix time, in seconds, of the last warning about a client's certificate.
+    warned_at_s: Arc<AtomicU64>,
 }
 
 impl Tls {
@@ -33,12 +37,25 @@ impl Tls {
         Ok(Tls {
             folder: Arc::new(folder.to_owned()),
             loaded: Arc::new(watch::Sender::new(Arc::new(loaded))),
+            warned_at_s: Arc::default(),
         })
     }
 
     /// The name in this node's certificate.
     pub fn own(&self) -> Name {
         self.loaded.borrow().own.clone()
+    }
+
+    /// When the certificates in use expire.
+    pub fn expiry(&self) -> Expiry {
+        self.loaded.borrow().expiry
+    }
+
+    /// The settings for requests to the API of another node. As on peer connections, the other side
+    /// must be a node of this domain and its host name is not checked, so certificates keep working
+    /// when nodes move. Later reloads do not affect the result.
+    pub fn api_client(&self) -> ClientTls {
+        self.loaded.borrow().to_node_apis.clone()
     }
 
     /// Checks that the loaded certificate was issued to node `id`.
@@ -94,9 +111,9 @@ impl Tls {
                 }
             }
             last = result.err();
-            let expires = !self.loaded.borrow().is_valid_in(EXPIRY_WARNING);
+            let expires = self.expiry().is_within(EXPIRY_WARNING);
             if expires && !warned {
-                tracing::warn!(%folder, "the certificate expires within 14 days: replace tls.crt and tls.key");
+                tracing::warn!(%folder, "the certificate or its CA expires within 14 days: renew it");
             }
             warned = expires;
         }
@@ -132,7 +149,16 @@ impl Tls {
     /// If the client does not use TLS, or presents an invalid certificate.
     pub async fn accept_client(&self, stream: TcpStream) -> io::Result<(Stream, Option<Shown>)> {
         let loaded = Arc::clone(&self.loaded.borrow());
+        let client = stream.peer_addr();
         let accepted = TlsAcceptor::from(Arc::clone(&loaded.from_clients)).accept(stream).await;
+        let error = accepted.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref());
+        if let (Some(error @ rustls::Error::InvalidCertificate(_)), Ok(client)) = (error, client) {
+            // The client only gets an alert code. At most one line a second, as anyone can cause it.
+            let now_s = UnixTime::now().as_secs();
+            if self.warned_at_s.swap(now_s, Ordering::Relaxed) != now_s {
+                tracing::warn!(%client, reason = in_words(error), "rejected the certificate of a client");
+            }
+        }
         loaded.look_at(accepted.map(TlsStream::from))
     }
 
@@ -177,13 +203,7 @@ impl Loaded {
         if chain.is_empty() {
             return Ok((stream, None));
         }
-        let Name { domain, holder } = name_in(&chain).map_err(refuse)?;
-        if domain != self.own.domain {
-            return Err(refuse(format!(
-                "the certificate is for the domain {domain}, not {}",
-                self.own.domain
-            )));
-        }
+        let holder = holder_in(&chain, &self.own.domain).map_err(refuse)?;
         Ok((stream, Some(Shown { holder, chain, by_server })))
     }
 }

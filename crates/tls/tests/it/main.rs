@@ -1,5 +1,7 @@
 //! Certificates that a node must refuse, and certificates that are replaced while connections are open.
 
+mod foreign;
+
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};

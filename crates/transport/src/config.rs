@@ -36,7 +36,7 @@ pub struct TransportConfig {
     pub connections_max: usize,
     /// The maximum number of incoming connections from nodes that are not cluster members. Above this limit, the oldest of them is closed.
     pub strangers_max: usize,
-    /// The time limit for resolving an address, and for connecting to one of the results, in milliseconds.
+    /// The time limit for connecting to one IP address, in milliseconds. It does not include the DNS lookup.
     pub connect_timeout_ms: u64,
     /// The time limit for a handshake on both sides, in milliseconds.
     pub handshake_timeout_ms: u64,

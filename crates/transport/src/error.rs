@@ -3,6 +3,7 @@
 use std::{fmt, io};
 
 use quorate_core::types::StartId;
+use quorate_tls::tls_failure;
 
 /// Why a frame was dropped instead of being queued. The caller reports the loss to the Raft core, which then checks which entries the peer has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -157,7 +158,7 @@ pub struct Refusal {
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// An error of the operating system.
-    #[error("{doing}: {source}")]
+    #[error("{doing}: {}", describe(.source))]
     Io {
         /// The failed operation.
         doing: &'static str,
@@ -216,4 +217,29 @@ pub enum LinkError {
     /// The node is stopping.
     #[error("this node is stopping")]
     Stopping,
+}
+
+impl LinkError {
+    /// Whether the other side was reached, but one side rejected the other's identity, certificate or protocol.
+    pub(crate) fn is_rejection(&self) -> bool {
+        if let LinkError::Io { source, .. } = self {
+            // `Tls` reports rejected certificates as `PermissionDenied`; so does a local firewall, with an OS error.
+            let is_denied =
+                source.kind() == io::ErrorKind::PermissionDenied && source.raw_os_error().is_none();
+            return is_denied || tls_failure(source).is_some_and(|failure| failure.refused);
+        }
+        matches!(
+            self,
+            LinkError::Refused(_)
+                | LinkError::RefusedHere { .. }
+                | LinkError::Certificate(_)
+                | LinkError::Handshake(_)
+                | LinkError::ApiPort
+        )
+    }
+}
+
+/// In TLS 1.3 a client learns only at its first read that its certificate was rejected.
+fn describe(error: &io::Error) -> String {
+    tls_failure(error).map_or_else(|| error.to_string(), |failure| failure.reason)
 }

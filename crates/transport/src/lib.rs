@@ -34,3 +34,4 @@ pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, WIRE_VERSION_MAX, WIRE_V
 pub use handshake::{Answer, Hello, Lane, Welcome};
 pub use listener::{Inbound, InboundStatus, Listener, ListenerHandle, Room};
 pub use peer::{Link, LinkEvent, LinkStatus};
+pub use socket::bind_listener;

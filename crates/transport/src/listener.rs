@@ -73,9 +73,8 @@ impl Listener {
     /// # Errors
     /// The address cannot be resolved or bound.
     pub async fn bind(address: &str) -> io::Result<Listener> {
-        let socket = TcpListener::bind(address).await?;
-        let address = socket.local_addr()?;
-        Ok(Listener { socket, address })
+        let address = address.to_owned();
+        Listener::from_std(tokio::task::spawn_blocking(move || socket::bind_listener(&address)).await??)
     }
 
     /// Uses a socket that is already bound.

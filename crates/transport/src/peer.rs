@@ -75,6 +75,8 @@ pub struct LinkStatus {
     pub last_error: Option<String>,
     /// The peer refused the last connection because this node is not a member of the cluster.
     pub unknown_to_peer: bool,
+    /// The last connection reached the peer, but one side rejected the other's identity or certificate.
+    pub rejected: bool,
     /// Frames written to the socket since the start.
     pub frames_sent: u64,
     /// Bytes written to the socket since the start, frame headers included.
@@ -128,6 +130,7 @@ impl Link {
             last_error: Mutex::new(None),
             unknown_to_peer: AtomicBool::new(false),
             reconnect: Notify::new(),
+            rejected: AtomicBool::new(false),
         });
         // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
         let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
@@ -166,6 +169,7 @@ impl Link {
             connected: shared.connected.load(Ordering::Relaxed),
             last_error: shared.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             unknown_to_peer: shared.unknown_to_peer.load(Ordering::Relaxed),
+            rejected: shared.rejected.load(Ordering::Relaxed),
             frames_sent: shared.frames_sent.load(Ordering::Relaxed),
             bytes_sent: shared.bytes_sent.load(Ordering::Relaxed),
             frames_dropped: shared.frames_dropped.load(Ordering::Relaxed),
@@ -219,6 +223,7 @@ struct LinkState {
     unknown_to_peer: AtomicBool,
     /// Ends the pause before the next connection attempt.
     reconnect: Notify,
+    rejected: AtomicBool,
 }
 
 /// The background task of one outgoing connection. It connects to the peer, sends the queued frames, and reconnects when the connection is lost.
@@ -306,6 +311,7 @@ impl Worker {
         let peer = self.shared.peer;
         *self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.shared.unknown_to_peer.store(false, Ordering::Relaxed);
+        self.shared.rejected.store(false, Ordering::Relaxed);
         // `connected` is set before the event is sent, so that the receiver of the event can send at once.
         self.shared.connected.store(true, Ordering::Release);
         tracing::info!("connected");
@@ -364,9 +370,9 @@ impl Worker {
         const LOOKING: &str = "looking the address up";
         let config = &self.endpoint.config;
         let after_ms = config.connect_timeout_ms;
-        let addresses = timeout(config.connect_timeout(), lookup_host(self.shared.address.as_str()))
+        // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name server.
+        let addresses = lookup_host(self.shared.address.as_str())
             .await
-            .map_err(|_| LinkError::Timeout { doing: LOOKING, after_ms })?
             .map_err(|source| LinkError::Io { doing: LOOKING, source })?;
         let mut last = LinkError::Io { doing: LOOKING, source: io::ErrorKind::NotFound.into() };
         for address in addresses.take(ADDRESSES_MAX) {
@@ -509,6 +515,7 @@ impl Worker {
         let unknown =
             matches!(error, LinkError::Refused(refusal) if refusal.code == RefusalCode::UnknownNode);
         self.shared.unknown_to_peer.store(unknown, Ordering::Relaxed);
+        self.shared.rejected.store(error.is_rejection(), Ordering::Relaxed);
         let reason = error.to_string();
         let mut last = self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner);
         let is_early = matches!(

@@ -1,12 +1,44 @@
-//! The socket options of each connection, in either direction.
+//! Listening sockets, and the socket options of each connection.
 
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::TcpStream;
 
 use crate::config::TransportConfig;
+
+/// Binds a listening socket to `address` (`host:port`; port 0 picks a free port). Blocks while it
+/// resolves a host name.
+///
+/// `[::]:port` means all addresses of the host: it accepts IPv6 and IPv4 whatever the system's
+/// default is, and falls back to `0.0.0.0:port` on a host without IPv6.
+///
+/// # Errors
+/// The address cannot be resolved or bound.
+pub fn bind_listener(address: &str) -> io::Result<TcpListener> {
+    match address.parse() {
+        Ok(any @ SocketAddr::V6(_)) if any.ip().is_unspecified() => {
+            bind_dual_stack(Socket::new(Domain::IPV6, Type::STREAM, None), any)
+        }
+        Ok(_) | Err(_) => TcpListener::bind(address),
+    }
+}
+
+fn bind_dual_stack(ipv6: io::Result<Socket>, any: SocketAddr) -> io::Result<TcpListener> {
+    let ipv4_only = || TcpListener::bind((Ipv4Addr::UNSPECIFIED, any.port()));
+    let Ok(socket) = ipv6 else { return ipv4_only() };
+    socket.set_only_v6(false)?;
+    socket.set_reuse_address(true)?;
+    match socket.bind(&any.into()) {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => return ipv4_only(),
+        bound => bound?,
+    }
+    // The kernel caps the backlog.
+    socket.listen(i32::MAX)?;
+    Ok(socket.into())
+}
 
 /// Sets the socket options of a new connection.
 ///
@@ -29,4 +61,28 @@ pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Resul
 /// Rounds up to whole seconds, at least 1, because operating systems count keepalive times in seconds.
 fn whole_seconds(time_ms: u64) -> Duration {
     Duration::from_secs(time_ms.div_ceil(1_000).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+
+    use socket2::{Domain, Socket, Type};
+
+    use super::bind_dual_stack;
+
+    #[test]
+    fn the_ipv6_wildcard_accepts_ipv4_on_every_host() {
+        // What a host with `net.ipv6.bindv6only = 1` returns, and what one without IPv6 does.
+        let v6_only = Socket::new(Domain::IPV6, Type::STREAM, None);
+        let v6_only = v6_only.and_then(|socket| socket.set_only_v6(true).map(|()| socket));
+        for socket in [v6_only, Err(io::ErrorKind::Unsupported.into())] {
+            let has_ipv6 = socket.is_ok();
+            let listener = bind_dual_stack(socket, "[::]:0".parse().unwrap()).unwrap();
+            let bound: SocketAddr = listener.local_addr().unwrap();
+            assert_eq!(bound.is_ipv6(), has_ipv6);
+            TcpStream::connect((Ipv4Addr::LOCALHOST, bound.port())).unwrap();
+        }
+    }
 }

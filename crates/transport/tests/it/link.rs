@@ -1,5 +1,7 @@
 //! Outgoing connections: connecting, refusals, losses, reconnects, and slow peers.
 
+use std::time::Duration;
+
 use quorate_core::types::ClusterId;
 use quorate_transport::{Identity, LinkEvent, SendError, TransportConfig};
 use tokio::net::TcpListener;
@@ -17,9 +19,33 @@ async fn a_name_is_looked_up_until_one_of_its_addresses_answers() {
     assert_eq!(link.try_send(frame(1, "x")), Ok(()));
     assert_eq!(two.frames().await.1, [frame(1, "x")]);
     let nobody = one.link(3, "an address without a port");
-    failed_with(&nobody, "looking the address up").await;
+    assert!(!failed_with(&nobody, "looking the address up").await.rejected);
     one.stopped().await;
     two.stopped().await;
+}
+
+/// Regression test: the connect timeout also limited the DNS lookup, so nodes never connected while
+/// the first name server was down.
+#[test]
+fn a_lookup_may_take_longer_than_the_connect_timeout() {
+    // Tokio resolves names on its blocking pool. Keep its only thread busy to delay every lookup.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    runtime.expect("a runtime").block_on(async {
+        let config = TransportConfig { connect_timeout_ms: 50, handshake_timeout_ms: 60_000, ..config() };
+        let mut one = Node::new(identity(1), config.clone());
+        let two = Node::new(identity(2), config);
+        let port = two.listen().await.local_addr().port();
+        let delay = || tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(200)));
+        let mut queued = [delay(), delay()];
+        tokio::spawn(async move {
+            for slot in (0..2).cycle() {
+                (&mut queued[slot]).await.expect("it only sleeps");
+                queued[slot] = delay();
+            }
+        });
+        let _link = one.link(2, format!("localhost:{port}"));
+        one.up().await;
+    });
 }
 
 #[tokio::test]

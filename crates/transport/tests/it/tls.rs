@@ -43,7 +43,7 @@ async fn a_node_with_the_certificate_of_another_one_is_refused_in_both_direction
     let [one, _, three] = nodes();
     let (first, third) = (one.listen().await, three.listen().await);
     let calling = three.link(1, first.local_addr().to_string());
-    failed_with(&calling, "the certificate is for node 2, not for node 3").await;
+    assert!(failed_with(&calling, "the certificate is for node 2, not for node 3").await.rejected);
     let called = one.link(3, third.local_addr().to_string());
     failed_with(&called, "the certificate is for node 2, not for node 3").await;
 }

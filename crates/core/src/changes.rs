@@ -43,7 +43,7 @@ impl Raft {
         let node = self.config.node;
         let is_member = |newest: &Membership| newest.is_voter(node) || newest.learners.contains(&node);
         let newest = self.newest_membership().filter(|(_, newest)| !is_member(newest));
-        newest.is_some_and(|(_, newest)| newest.id_last() >= node.get()) && self.is_membership_committed()
+        newest.is_some_and(|(_, newest)| !newest.is_unused(node)) && self.is_membership_committed()
     }
 
     /// The membership that decides which entries are committed.

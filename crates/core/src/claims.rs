@@ -62,7 +62,7 @@ impl Raft {
     /// only node that can win an election.
     pub fn listens_to(&self, from: NodeId) -> bool {
         let Some((_, membership)) = self.newest_membership() else { return true };
-        let is_known = membership.is_voter(from) || from.get() <= membership.id_last();
+        let is_known = membership.is_voter(from) || !membership.is_unused(from);
         is_known || !self.hears_leader() || self.leader() == Some(from)
     }
 

@@ -144,7 +144,8 @@ impl Membership {
     pub fn encoded_len(&self) -> usize {
         let nodes = self.voters.len() + self.voters_outgoing.len() + self.learners.len();
         let addresses: usize = self.addresses.values().map(|address| 8 + 2 + address.len()).sum();
-        5 * 2 + 8 * nodes + 16 * self.promotions.len() + addresses + 8
+        let reserved = if self.reserved_ids.is_empty() { 0 } else { 2 + 8 * self.reserved_ids.len() };
+        5 * 2 + 8 * nodes + 16 * self.promotions.len() + addresses + 8 + reserved
     }
 
     /// Encodes this membership and appends the bytes to `out`.
@@ -171,7 +172,12 @@ impl Membership {
             put_len(out, address.len(), ADDRESS_BYTES_MAX);
             out.put_slice(address.as_bytes());
         }
-        out.put_u64_le(self.id_given);
+        if self.reserved_ids.is_empty() {
+            return out.put_u64_le(self.id_given);
+        }
+        out.put_u64_le(self.id_given | HAS_RESERVED_IDS);
+        put_len(out, self.reserved_ids.len(), MEMBERS_LEN_MAX);
+        self.reserved_ids.iter().for_each(|node| out.put_u64_le(node.get()));
     }
 
     /// Reads one membership from the front of `bytes`. Ignores the rest.
@@ -197,8 +203,16 @@ impl Membership {
             }
             from.text(len)
         })?;
-        let id_given = from.number("the highest id given")?;
-        let membership = Membership { voters, voters_outgoing, learners, promotions, addresses, id_given };
+        let flagged = from.u64()?;
+        let id_given = flagged & !HAS_RESERVED_IDS;
+        let has_reserved = flagged != id_given;
+        let reserved_ids =
+            if has_reserved { from.by_node(|_| Ok(()))?.into_keys().collect() } else { BTreeSet::new() };
+        if id_given > NUMBER_MAX || has_reserved && reserved_ids.is_empty() {
+            return Err(DecodeError::Invalid("the highest id given"));
+        }
+        let membership =
+            Membership { voters, voters_outgoing, learners, promotions, addresses, id_given, reserved_ids };
         if membership.is_sound() { Ok(membership) } else { Err(DecodeError::Invalid("a membership")) }
     }
 }
@@ -523,6 +537,8 @@ impl Reader<'_> {
 
 /// The maximum number of nodes in one list of a membership.
 pub const MEMBERS_LEN_MAX: usize = 1_024;
+/// Set in an encoded `Membership::id_given` if the list of reserved ids follows.
+const HAS_RESERVED_IDS: u64 = 1 << 63;
 /// The first byte of an encoded envelope: the version of the wire format.
 const ENVELOPE_FORMAT: u8 = 1;
 /// The buffer space reserved before an envelope is encoded. Enough for any message without a list of entries or entry ids.

@@ -50,6 +50,9 @@ pub struct Membership {
     pub addresses: BTreeMap<NodeId, String>,
     /// The highest node id in use or used before, as recorded by the last membership change; see [`Membership::id_last`].
     pub id_given: u64,
+    /// Ids up to `id_given` that were never used in this cluster: the members of the cluster from
+    /// which it was recovered. Each may join once, so that existing certificates stay usable.
+    pub reserved_ids: BTreeSet<NodeId>,
 }
 
 /// The state that a node must remember besides its log. If a node forgot its vote, a term could have two leaders (thesis 3.4).

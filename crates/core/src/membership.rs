@@ -3,7 +3,7 @@
 //! Voters change only by joint consensus (thesis 4.3). The cluster first moves to a joint membership, in which the old and the new voters must both
 //! agree. Then it moves to the new voters alone. Learners never count in a quorum, so they are added and removed in one step.
 //!
-//! Node ids are never reused: a new node gets an id that is higher than all earlier ids.
+//! Node ids are never reused within a cluster: a new node gets an id that is higher than all earlier ids, or one that a recovery has reserved.
 
 use std::collections::BTreeMap;
 
@@ -179,6 +179,11 @@ impl Membership {
         self.members().last().map_or(0, |node| node.get()).max(self.id_given)
     }
 
+    /// Whether `node` has never been a member of this cluster and may still become one.
+    pub fn is_unused(&self, node: NodeId) -> bool {
+        node.get() > self.id_last() || self.reserved_ids.contains(&node)
+    }
+
     /// The membership to append for `change`; a joint one if a voter is removed. `None` if there is nothing to change.
     ///
     /// # Errors
@@ -226,7 +231,7 @@ impl Membership {
             let is_repeated = self.addresses.get(&node).is_some_and(|known| known == address);
             return if is_repeated { Ok(None) } else { Err(ClusterRefusal::AlreadyMember(node)) };
         }
-        if node < lowest {
+        if !self.is_unused(node) {
             return Err(ClusterRefusal::IdUsed { node, next: lowest });
         }
         if let Some((by, _)) = self.addresses.iter().find(|(_, known)| *known == address) {
@@ -244,7 +249,8 @@ impl Membership {
             next.promotions.insert(node, replaces);
         }
         next.addresses.insert(node, address.to_owned());
-        next.id_given = node.get();
+        next.id_given = self.id_last().max(node.get());
+        next.reserved_ids.remove(&node);
         Ok(Some(next))
     }
 
@@ -321,7 +327,9 @@ impl Membership {
     pub(crate) fn follows(&self, before: &Membership) -> bool {
         let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
         let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;
-        (enters || leaves_or_keeps) && self.id_last() >= before.id_last()
+        (enters || leaves_or_keeps)
+            && self.id_last() >= before.id_last()
+            && self.reserved_ids.is_subset(&before.reserved_ids)
     }
 
     /// Whether the parts of this membership are consistent.
@@ -334,6 +342,7 @@ impl Membership {
             && self.promotions.keys().all(is_learner)
             && self.promotions.values().flatten().all(|node| self.is_voter(*node))
             && self.addresses.keys().all(|node| members.contains(node))
+            && self.reserved_ids.is_disjoint(&members)
     }
 }
 

@@ -20,6 +20,7 @@ fn membership() -> Membership {
         promotions: [(id(4), Some(id(9)))].into(),
         addresses: [(id(1), "one:1".to_owned()), (id(4), "four:1".to_owned())].into(),
         id_given: 12,
+        reserved_ids: [id(5), id(7)].into(),
     }
 }
 

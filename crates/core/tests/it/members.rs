@@ -234,6 +234,22 @@ fn s4_ids_are_never_reused() {
     assert_eq!(change(&mut cluster, 2, any), done(Some(9)), "also after a restart, under another leader");
 }
 
+#[test]
+fn reserved_ids_join_in_any_order_and_only_once() {
+    let reserved_ids = [id(2), id(5)].into();
+    let mut members = Membership { id_given: 6, reserved_ids, ..Membership::of_voters([id(4)]) };
+    for change in [learner(5), learner(2), remove(2)] {
+        members = members.after(&change).expect("it is allowed").expect("it changes something");
+    }
+    // Node 2 was a member of this cluster, and node 3 had left the old one before the recovery.
+    for node in [2, 3] {
+        assert_eq!(
+            members.after(&learner(node)),
+            Err(ClusterRefusal::IdUsed { node: id(node), next: id(7) })
+        );
+    }
+}
+
 /// Regression test: a node id that the log cannot decode was accepted, and the node could not start again (Q08).
 #[test]
 fn s4_an_id_out_of_its_bounds_is_refused() {

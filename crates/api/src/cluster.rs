@@ -2,9 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::hooks::HookState;
+
 /// The answer to `GET /v1/cluster`: the state of each member, or the reason why it did not answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterStatus {
+    /// The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the cluster is bootstrapped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// The id of the reporting node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<u64>,
     /// The node id of the leader, if a member that answered knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<u64>,
@@ -15,6 +23,20 @@ pub struct ClusterStatus {
     pub members: Vec<Member>,
     /// The members that did not answer the status request, sorted by node id.
     pub failed: Vec<MemberFailed>,
+    /// The webhooks that are not paused and get no events, sorted by name; absent if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_webhooks: Vec<FailingWebhook>,
+}
+
+/// A webhook that gets no events. Its URL and its error are only shown to operators, in `GET /v1/hooks`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailingWebhook {
+    /// The name of the webhook.
+    pub name: String,
+    /// `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
+    pub state: HookState,
+    /// The number of events after the webhook's position, including those that its filter skips.
+    pub lag: u64,
 }
 
 impl ClusterStatus {
@@ -89,6 +111,18 @@ pub struct Member {
     /// How often the state of the node differed from that of another node; absent if never.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub divergences: u64,
+    /// A checksum of the node's state; absent if it has applied nothing since its start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<StateChecksum>,
+    /// The members to which this node's last connection has failed; absent if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<MemberFailed>,
+    /// Seconds until the node's certificate expires, by the reporting node's clock; negative afterwards, absent without TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_expires_in_s: Option<i64>,
+    /// The same for the CA that signed the node's certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_expires_in_s: Option<i64>,
     /// The median duration of an fsync in the last minutes, in microseconds; absent before the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fsync_p50_us: Option<u64>,
@@ -109,6 +143,15 @@ pub struct Member {
     pub feature_level: Option<u64>,
 }
 
+/// A checksum of the results of all commands up to an index. Nodes with different values at the same index have diverged.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StateChecksum {
+    /// The applied index.
+    pub index: u64,
+    /// The checksum: 16 hex digits.
+    pub value: String,
+}
+
 /// One member that did not answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberFailed {
@@ -119,6 +162,12 @@ pub struct MemberFailed {
     pub peer: Option<String>,
     /// The reason why the member did not answer.
     pub reason: String,
+    /// The member's address for clients, if the reporting node's settings have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<String>,
+    /// Whether a process answered at the peer address, but one side rejected the other's identity or certificate; absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejected: bool,
 }
 
 /// The body of `POST /v1/cluster/transfer`. The body may be missing.

@@ -1,9 +1,12 @@
 //! Diagnoses a cluster: lists the problems that its status shows, most severe first, each with advice. The readiness probe, `quorate why` and the
 //! warnings of the command line all use this module, so that they agree.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::Serialize;
 
-use crate::cluster::{ClusterStatus, Member, MemberFailed};
+use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailed};
+use crate::hooks::HookState;
 
 /// The kinds of problems, most severe first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -13,12 +16,22 @@ pub enum FindingCode {
     NoAnswer,
     /// There is no leader, so writes and reads wait.
     NoLeader,
+    /// The nodes that were asked belong to different clusters.
+    DifferentClusters,
     /// The states of the nodes differ.
     Diverged,
     /// The disk of a node is full.
     DiskFull,
+    /// Two nodes reach each other, but one rejects the other's identity or certificate.
+    Rejected,
     /// A node does not answer.
     NotReached,
+    /// Two running nodes cannot reach each other, although other nodes reach them.
+    PartialPartition,
+    /// The certificate of a node or its CA has expired or expires soon.
+    CertificateExpiry,
+    /// An endpoint does not answer the client, although no member is missing.
+    EndpointFailed,
     /// A node has lost data on its disk, and must get the data again from other nodes.
     Damaged,
     /// A node started from an outdated copy of its data directory, and has not caught up yet.
@@ -29,6 +42,10 @@ pub enum FindingCode {
     SlowDisk,
     /// The clock of a node differs from those of the others.
     ClockOff,
+    /// A webhook gets no events.
+    WebhookFailing,
+    /// The cluster has two voters, so it survives the loss of neither.
+    TwoVoters,
     /// A node was removed from the cluster and still runs.
     Removed,
 }
@@ -59,16 +76,200 @@ pub fn best(statuses: &[ClusterStatus]) -> Option<&ClusterStatus> {
     statuses.iter().max_by_key(|status| status.reach())
 }
 
-/// The problems that the statuses show, most severe first. Each status comes from a different node of the same cluster; one status is enough.
+/// The problems that the statuses show, most severe first. One status is enough, but comparing those of all members finds more. If they
+/// belong to several clusters, that is reported, and only the cluster of [`best`] is examined.
 pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     let Some(best) = best(statuses) else { return Vec::new() };
-    let runs = |id: u64| statuses.iter().flat_map(|status| &status.members).any(|member| member.id == id);
+    let views: Vec<_> = statuses.iter().filter(|status| status.cluster == best.cluster).collect();
+    let running = running_members(best, &views);
     let mut findings: Vec<Finding> = no_leader(best).into_iter().collect();
-    findings.extend(best.members.iter().flat_map(of_member));
-    findings.extend(best.failed.iter().map(|failed| not_reached(failed, runs(failed.id))));
+    findings.extend(different_clusters(statuses));
+    findings.extend(running.values().copied().flat_map(of_member));
+    findings.extend(diverged(&running, &views));
+    findings.extend(broken_links(best, &running, &views));
     findings.extend(clocks_off(best));
+    findings.extend(best.failing_webhooks.iter().map(failing_webhook));
+    findings.extend(two_voters(best));
     findings.sort_by_key(|finding| (finding.code, finding.node));
     findings
+}
+
+/// The members that answered any node, by id. The membership is that of `best`, because a node that is cut off may have an outdated one.
+fn running_members<'a>(best: &'a ClusterStatus, views: &[&'a ClusterStatus]) -> BTreeMap<u64, &'a Member> {
+    let elsewhere = views.iter().flat_map(|status| &status.members);
+    let missed = elsewhere.filter(|member| best.failed.iter().any(|failed| failed.id == member.id));
+    missed.chain(&best.members).map(|member| (member.id, member)).collect()
+}
+
+fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {
+    let mut clusters = BTreeMap::<&str, BTreeSet<u64>>::new();
+    for status in statuses {
+        if let Some(cluster) = &status.cluster {
+            clusters.entry(cluster).or_default().extend(status.members.iter().map(|member| member.id));
+        }
+    }
+    let groups: Vec<_> =
+        clusters.iter().map(|(cluster, ids)| format!("{} in {cluster}", nodes(ids))).collect();
+    (groups.len() > 1).then(|| {
+        finding(
+            FindingCode::DifferentClusters,
+            None,
+            format!("the endpoints belong to {} different clusters: {}", groups.len(), groups.join("; ")),
+            "check the list of endpoints. If these nodes should be one cluster, stop the clients, decide which data to keep, and let the other nodes join with empty data directories",
+        )
+    })
+}
+
+/// Compares the checksums of members at the same applied index, and looks for two leaders in one term. The nodes compare their states
+/// themselves, but only every few entries and only while they are connected.
+fn diverged(running: &BTreeMap<u64, &Member>, views: &[&ClusterStatus]) -> Vec<Finding> {
+    let mut checksums = BTreeMap::<u64, BTreeMap<&str, BTreeSet<u64>>>::new();
+    let mut leaders = BTreeMap::<u64, BTreeSet<u64>>::new();
+    let members = views.iter().flat_map(|status| &status.members);
+    for member in members.filter(|member| running.contains_key(&member.id)) {
+        if let Some(checksum) = &member.checksum {
+            checksums
+                .entry(checksum.index)
+                .or_default()
+                .entry(&checksum.value)
+                .or_default()
+                .insert(member.id);
+        }
+        if member.role == "leader" {
+            leaders.entry(member.term).or_default().insert(member.id);
+        }
+    }
+    let states = checksums.iter().find(|(_, groups)| groups.len() > 1).map(|(index, groups)| {
+        let groups: Vec<_> = groups.iter().map(|(value, ids)| format!("{value} on {}", nodes(ids))).collect();
+        format!(
+            "the nodes have diverged: after entry {index} the checksum of the state is {}",
+            groups.join(", but ")
+        )
+    });
+    let leaders = leaders.iter().find(|(_, ids)| ids.len() > 1);
+    let leaders = leaders
+        .map(|(term, ids)| format!("the nodes have diverged: {} lead in the same term {term}", nodes(ids)));
+    let action = "stop the clients and copy all data directories; then remove the nodes with the wrong state, and let them join again without their data";
+    states.into_iter().chain(leaders).map(|what| finding(FindingCode::Diverged, None, what, action)).collect()
+}
+
+/// Explains the failed connections: one finding for each member that no other member reaches, and one for each other pair of members
+/// with a failure between them.
+fn broken_links(
+    best: &ClusterStatus,
+    running: &BTreeMap<u64, &Member>,
+    views: &[&ClusterStatus],
+) -> Vec<Finding> {
+    let is_reached = |id: u64| {
+        let mut others = views.iter().filter(|status| status.node.is_some_and(|node| node != id));
+        others.any(|status| status.members.iter().any(|member| member.id == id))
+    };
+    let isolated: Vec<_> = best.failed.iter().filter(|failed| !is_reached(failed.id)).collect();
+    let is_connected = |id: u64| running.contains_key(&id) && isolated.iter().all(|failed| failed.id != id);
+    // A connection that silently drops packets still counts as open, so status requests that timed out are evidence too.
+    let requests = views.iter().filter_map(|status| Some((status.node?, &status.failed)));
+    let links = running.values().map(|member| (member.id, &member.unreachable));
+    let failures =
+        requests.chain(links).flat_map(|(from, failed)| failed.iter().map(move |to| ((from, to.id), to)));
+    let failures: BTreeMap<_, _> =
+        failures.filter(|((from, to), _)| is_connected(*from) && is_connected(*to)).collect();
+
+    let mut findings: Vec<_> =
+        isolated.iter().map(|failed| not_reached(failed, running.contains_key(&failed.id))).collect();
+    for (&(from, to), failed) in &failures {
+        let back = failures.get(&(to, from));
+        // Report a pair once, preferring a rejection because it has the better explanation.
+        if back.is_none_or(|back| (failed.rejected, to) > (back.rejected, from)) {
+            findings.push(broken_link(from, failed, back.is_some()));
+        }
+    }
+    findings
+}
+
+fn broken_link(from: u64, failed: &MemberFailed, both_ways: bool) -> Finding {
+    let (MemberFailed { id, reason, .. }, place) = (failed, place(failed));
+    if failed.rejected {
+        let what = format!("the connection from node {from} to node {id}{place} is rejected: {reason}");
+        return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
+    }
+    let back = if both_ways { format!(", nor node {id} node {from}") } else { String::new() };
+    finding(
+        FindingCode::PartialPartition,
+        Some(*id),
+        format!("node {from} cannot reach node {id}{place}{back}, although both run: {reason}"),
+        "repair the network or the firewall between these two nodes, or correct the address. A node that is cut off from the leader gets no entries",
+    )
+}
+
+fn failing_webhook(webhook: &FailingWebhook) -> Finding {
+    let FailingWebhook { name, state, lag } = webhook;
+    let (why, action) = match state {
+        HookState::Active | HookState::Paused => (
+            "its deliveries fail",
+            "`quorate hooks list` shows the error. Repair the receiver; delivery resumes by itself",
+        ),
+        HookState::Restored => (
+            "it was stopped by the restore of this cluster",
+            "check which events the receiver has seen, then resume it with `quorate hooks set`",
+        ),
+        HookState::Compacted => (
+            "its next event is no longer kept",
+            "resynchronize the receiver, then give it a new position with `quorate hooks set --from`",
+        ),
+    };
+    finding(
+        FindingCode::WebhookFailing,
+        None,
+        format!("the webhook {name} gets no events (lag {lag}): {why}"),
+        action,
+    )
+}
+
+fn two_voters(status: &ClusterStatus) -> Option<Finding> {
+    (status.voters == Some(2)).then(|| {
+        finding(
+            FindingCode::TwoVoters,
+            None,
+            "the cluster has two voters and needs both: it stops if either fails or restarts".to_owned(),
+            "add a third voter with `quorate server --join`",
+        )
+    })
+}
+
+/// The findings for the certificates of a member that expire within [`CERTIFICATE_WARNING_S`].
+fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
+    let all = [
+        (
+            "certificate",
+            member.certificate_expires_in_s,
+            "renew it with `quorate cert node`; the node loads new files without a restart. With an expired certificate it cannot connect",
+        ),
+        (
+            "CA certificate",
+            member.ca_expires_in_s,
+            "replace the CA, as docs/cli.md describes under Certificates",
+        ),
+    ];
+    all.into_iter().filter_map(|(which, left_s, action)| {
+        let when = match left_s.filter(|left_s| *left_s < CERTIFICATE_WARNING_S)? {
+            ..=0 => "has expired".to_owned(),
+            left_s @ 1..7_200 => format!("expires in {left_s} s"),
+            left_s @ 7_200..172_800 => format!("expires in {} hours", left_s / 3_600),
+            left_s => format!("expires in {} days", left_s / 86_400),
+        };
+        let what = format!("the {which} of node {} {when}", member.id);
+        Some(finding(FindingCode::CertificateExpiry, Some(member.id), what, action))
+    })
+}
+
+/// Formats node ids as `node 1` or `nodes 1, 2`.
+fn nodes(ids: &BTreeSet<u64>) -> String {
+    let list = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    format!("{} {list}", if ids.len() == 1 { "node" } else { "nodes" })
+}
+
+fn place(failed: &MemberFailed) -> String {
+    failed.peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default()
 }
 
 /// The problems that a node reports about itself.
@@ -138,7 +339,10 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
         ),
     ];
     let found = all.into_iter().filter(|(holds, ..)| *holds);
-    found.map(|(_, code, what, action)| finding(code, Some(*id), what, action)).collect()
+    found
+        .map(|(_, code, what, action)| finding(code, Some(*id), what, action))
+        .chain(expiring(member))
+        .collect()
 }
 
 fn finding(code: FindingCode, node: Option<u64>, what: String, action: &str) -> Finding {
@@ -175,8 +379,11 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
 
 /// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member still answers the client.
 fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
-    let MemberFailed { id, peer, reason } = failed;
-    let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
+    let (MemberFailed { id, reason, .. }, place) = (failed, place(failed));
+    if failed.rejected {
+        let what = format!("the connection to node {id}{place} is rejected: {reason}");
+        return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
+    }
     let (what, action) = if runs {
         (
             format!("node {id} runs, but the other nodes do not reach it{place}: {reason}"),
@@ -211,6 +418,10 @@ fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
         .collect()
 }
 
+const REJECTED_ACTION: &str = "the network works. Read the logs of both nodes, and compare their certificates, cluster settings and data directories";
+
+/// A certificate is reported if it expires within this many seconds: 14 days, as in `deploy/alerts.yml`.
+pub const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 /// A node is reported as lagging if it has at least this many committed entries left to apply. Under load, a few thousand are normal.
 pub const LAG_LEN_MIN: u64 = 10_000;
 /// A disk is slow if the 99th percentile of its fsync duration is at least this value, in microseconds.

@@ -726,6 +726,9 @@ pub(crate) enum BackupCommand {
         /// The data folder to create for the first node of the new cluster. The folder must not exist yet
         #[arg(long, value_name = "NEW-DIR")]
         data_dir: PathBuf,
+        /// The id of the first node; with TLS, one whose certificate you have [default: the lowest id of a voter in the backup]
+        #[arg(long)]
+        id: Option<u64>,
     },
 }
 

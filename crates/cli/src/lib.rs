@@ -121,8 +121,8 @@ async fn run(common: &Common, command: Command) -> Result<Exit, Failure> {
             commands::backup::create(&mut context()?, common, file, overwrite).await
         }
         Command::Backup(BackupCommand::Verify { file }) => commands::backup::verify(output, &file),
-        Command::Backup(BackupCommand::Restore { file, data_dir }) => {
-            commands::backup::restore(output, &file, &data_dir)
+        Command::Backup(BackupCommand::Restore { file, data_dir, id }) => {
+            commands::backup::restore(output, &file, &data_dir, id)
         }
         Command::Log(LogCommand::Inspect { dir, entries }) => {
             commands::log::inspect_log(output, &dir, entries)

@@ -1,5 +1,6 @@
 //! Tells the user why a command is still waiting, so that the user can decide whether to wait or to repair the cluster.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
@@ -55,6 +56,14 @@ pub(crate) type StatusAnswer = Result<ClusterStatus, ClientError>;
 /// The cluster statuses of the successful `answers`.
 pub(crate) fn statuses(answers: &[StatusAnswer]) -> Vec<ClusterStatus> {
     answers.iter().filter_map(|answer| answer.as_ref().ok().cloned()).collect()
+}
+
+/// The time to add to a short timeout if endpoints need a DNS lookup. The system resolver takes 5 s to give up on a name server.
+pub(crate) fn lookup_time(config: &ClientConfig) -> Duration {
+    let is_local_or_ip =
+        |address: &str| address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok();
+    let needs_lookup = config.endpoints.iter().any(|endpoint| !is_local_or_ip(endpoint.authority()));
+    Duration::from_secs(if needs_lookup { 6 } else { 0 })
 }
 
 /// Asks all endpoints for the status of the cluster, at the same time and each once.

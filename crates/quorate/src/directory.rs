@@ -1,11 +1,18 @@
 //! The address book of a node. Addresses come from the settings, from the membership, and from peers, which may know members that are not in this
 //! node's log yet. A joining node starts without addresses; the first member that connects to it sends them all.
+//!
+//! The log only has the address with which a member joined. A member that moves announces its new address on every connection that it opens. This
+//! needs no leader, which matters because there is none when a majority has moved. The first connection needs a hint from the application.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use quorate_core::entry::Membership;
 use quorate_core::membership::{ADDRESS_BYTES_MAX, MEMBERS_COUNT_MAX};
 use quorate_core::types::NodeId;
+use tokio::sync::watch;
 
 /// The address book in which this node looks up its peers.
 #[derive(Debug, Default)]
@@ -14,19 +21,91 @@ pub(crate) struct Directory {
     node: Option<NodeId>,
     /// The addresses of peers, as given in this node's settings.
     settings: BTreeMap<NodeId, String>,
-    /// Addresses that peers sent for new members that this node does not know yet: their ids are higher than all node ids in its log.
+    /// Addresses that peers sent for new members that this node does not know yet: their ids are unused according to its log.
     introduced: BTreeMap<NodeId, String>,
+    /// Addresses that members have announced for themselves since this node started.
+    announced: BTreeMap<NodeId, String>,
+    /// Addresses that were announced in an earlier run or suggested by the application.
+    hints: BTreeMap<NodeId, String>,
+    /// The time of the first change to `announced` or `hints` that the links do not reflect yet.
+    changed_at: Option<Instant>,
+    /// The contents of the file ADDRESSES, for the task that writes it.
+    file: watch::Sender<String>,
 }
 
 impl Directory {
     /// Creates the address book of `node`, with the peer addresses from the settings.
     pub(crate) fn new(node: NodeId, settings: BTreeMap<NodeId, String>) -> Directory {
-        Directory { node: Some(node), settings, introduced: BTreeMap::new() }
+        Directory { node: Some(node), settings, ..Directory::default() }
+    }
+
+    /// Sets the address that this node announces, unless the settings already have one.
+    pub(crate) fn advertising(mut self, address: Option<String>) -> Directory {
+        if let Some((node, address)) = self.node.zip(address) {
+            self.settings.entry(node).or_insert(address);
+        }
+        self
+    }
+
+    /// Loads the addresses of moved members from `data_dir`, and spawns a task that saves changes.
+    /// The file is only a cache: without it, the addresses are learned again.
+    pub(crate) fn cached_in(mut self, data_dir: &Path) -> Directory {
+        let path = data_dir.join(CACHE_FILE);
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        let lines = text.lines().filter_map(|line| line.split_once(' '));
+        let entries =
+            lines.filter_map(|(id, address)| Some((NodeId::checked(id.parse().ok()?)?, address.to_owned())));
+        self.hints = entries.filter(|(_, address)| is_dialable(address)).collect();
+        self.file.send_replace(text);
+        tokio::spawn(save_changes(self.file.subscribe(), path));
+        self
+    }
+
+    /// Notes a possible address of a member that cannot be reached. What a member has announced itself takes precedence.
+    pub(crate) fn on_hint(&mut self, membership: &Membership, node: NodeId, address: String) {
+        if !self.announced.contains_key(&node) && self.is_move(membership, node, &address) {
+            self.hints.insert(node, address);
+            self.changed_at.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Notes the address that `node` gives for itself.
+    pub(crate) fn on_announcement(&mut self, membership: &Membership, node: NodeId, address: &str) {
+        if self.is_move(membership, node, address) {
+            self.changed_at.get_or_insert_with(Instant::now);
+        } else if self.address(membership, node) != Some(address) || !membership.members().contains(&node) {
+            return;
+        }
+        self.announced.insert(node, address.to_owned());
+    }
+
+    /// Whether `address` is a new, usable address of a member for which the settings have none.
+    fn is_move(&self, membership: &Membership, node: NodeId, address: &str) -> bool {
+        Some(node) != self.node
+            && membership.members().contains(&node)
+            && !self.settings.contains_key(&node)
+            && is_dialable(address)
+            && self.address(membership, node) != Some(address)
+    }
+
+    /// Whether members have moved, so that the links must be updated. Saves their addresses. Changes
+    /// are collected for `MOVE_DELAY`, so that a faulty peer cannot cause a flood of new links.
+    pub(crate) fn take_moves(&mut self, membership: &Membership, now: Instant) -> bool {
+        if self.changed_at.take_if(|at| now >= *at + MOVE_DELAY).is_none() {
+            return false;
+        }
+        let members = membership.members();
+        self.announced.retain(|node, _| members.contains(node));
+        self.hints.retain(|node, _| members.contains(node));
+        self.hints.extend(self.announced.clone());
+        let lines = self.hints.iter().map(|(node, address)| format!("{} {address}\n", node.get()));
+        self.file.send_replace(lines.collect());
+        true
     }
 
     /// Returns the nodes to connect to, with their addresses: the other members, and new members that this node knows only from its peers.
     pub(crate) fn others(&self, membership: &Membership) -> BTreeMap<NodeId, String> {
-        let newer = self.introduced.keys().copied().filter(|node| node.get() > membership.id_last());
+        let newer = self.introduced.keys().copied().filter(|node| membership.is_unused(*node));
         // A node with an empty log knows members only from its settings.
         let configured = self.settings.keys().copied().filter(|_| membership.voters.is_empty());
         let all = membership
@@ -51,10 +130,10 @@ impl Directory {
         membership: &Membership,
         members: Vec<(NodeId, String)>,
     ) -> bool {
-        self.introduced.retain(|node, _| node.get() > membership.id_last());
+        self.introduced.retain(|node, _| membership.is_unused(*node));
         let mut news = false;
         for (node, address) in members {
-            let is_newer = node.get() > membership.id_last() && Some(node) != self.node;
+            let is_newer = membership.is_unused(node) && Some(node) != self.node;
             let fits = self.introduced.len() < MEMBERS_COUNT_MAX
                 && !address.is_empty()
                 && address.len() <= ADDRESS_BYTES_MAX;
@@ -69,10 +148,40 @@ impl Directory {
 
     /// The address of `node`. An address in the settings has priority, because an operator can correct it.
     fn address<'a>(&'a self, membership: &'a Membership, node: NodeId) -> Option<&'a str> {
-        let known = self.settings.get(&node).or_else(|| membership.addresses.get(&node));
-        known.or_else(|| self.introduced.get(&node)).map(String::as_str)
+        let sources = [&self.settings, &self.announced, &self.hints, &membership.addresses, &self.introduced];
+        sources.into_iter().find_map(|source| source.get(&node)).map(String::as_str)
     }
 }
+
+/// Whether `address` looks like a `host:port` to which another host can connect.
+fn is_dialable(address: &str) -> bool {
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    port.is_some_and(|port| port != 0)
+        && address.len() <= ADDRESS_BYTES_MAX
+        && address.bytes().all(|byte| byte.is_ascii_graphic())
+        && !address.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified())
+}
+
+/// Writes each new value of `contents` to `path`, off the main loop.
+async fn save_changes(mut contents: watch::Receiver<String>, path: PathBuf) {
+    while contents.changed().await.is_ok() {
+        let (text, path) = (contents.borrow_and_update().clone(), path.clone());
+        let write = move || {
+            let temporary = path.with_extension("tmp");
+            std::fs::write(&temporary, text)?;
+            std::fs::File::open(&temporary)?.sync_all()?;
+            std::fs::rename(temporary, path)
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "cannot save the new addresses of the members");
+        }
+    }
+}
+
+/// The file in the data directory that caches the addresses of members: one `ID HOST:PORT` per line.
+const CACHE_FILE: &str = "ADDRESSES";
+/// How long address changes are collected before the links are updated.
+const MOVE_DELAY: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {
@@ -106,5 +215,30 @@ mod tests {
         let many = (4..100).map(|number| (id(number), format!("n{number}:1"))).collect();
         joiner.on_introduction(&membership, many);
         assert!(joiner.others(&membership).len() <= 33, "bounded, whoever says what");
+    }
+
+    #[test]
+    fn settings_beat_announcements_which_beat_hints_which_beat_the_log() {
+        let mut membership = Membership::of_voters([1, 2, 3].map(id));
+        membership.addresses = [1, 2, 3].map(|node| (id(node), "log:1".to_owned())).into();
+        let mut directory = Directory::new(id(1), [(id(2), "settings:1".to_owned())].into());
+        let mut after = |change: &dyn Fn(&mut Directory, NodeId)| {
+            // Node 4 is not a member.
+            (2..=4).for_each(|node| change(&mut directory, id(node)));
+            let moved = directory.take_moves(&membership, std::time::Instant::now() + super::MOVE_DELAY);
+            let addresses = directory.others(&membership).into_values().collect::<Vec<_>>();
+            (moved, addresses.join(" "))
+        };
+        let hint =
+            |directory: &mut Directory, node| directory.on_hint(&membership, node, "hint:1".to_owned());
+        for unusable in ["0.0.0.0:1", "[::]:1", "host:0", "host", "a\n2 b:1"] {
+            let found = after(&|directory, node| directory.on_announcement(&membership, node, unusable));
+            assert_eq!(found, (false, "settings:1 log:1".to_owned()), "{unusable}");
+        }
+        assert_eq!(after(&hint), (true, "settings:1 hint:1".to_owned()));
+        let found = after(&|directory, node| directory.on_announcement(&membership, node, "own:1"));
+        assert_eq!(found, (true, "settings:1 own:1".to_owned()));
+        assert_eq!(after(&hint), (false, "settings:1 own:1".to_owned()));
+        assert_eq!(*directory.file.borrow(), "3 own:1\n");
     }
 }

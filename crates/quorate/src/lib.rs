@@ -80,6 +80,7 @@ pub use quorate_replica::explain::{Step, StepKind};
 pub use quorate_replica::request::{PrincipalId, RequestId};
 pub use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 pub use quorate_replica::status::Histogram;
+pub use quorate_transport::bind_listener;
 pub use start::{founded_alone, identity_in};
 pub use status::{MemberStatus, NodeStatus, PeerStatus};
 pub use traces::ProposalTrace;

@@ -38,6 +38,8 @@ pub(crate) enum Mail {
     Linked(NodeId, u64),
     /// A caller asks for the status of all members.
     AskStatus(StatusAnswers),
+    /// The application suggests an address for a member.
+    AddressHint(NodeId, String),
 }
 
 impl Mail {
@@ -50,6 +52,7 @@ impl Mail {
             | Mail::Received { .. }
             | Mail::Done(_)
             | Mail::Cluster(_)
+            | Mail::AddressHint(..)
             | Mail::Nothing
             | Mail::Linked(..)
             | Mail::AskStatus(_) => 0,

@@ -1,10 +1,11 @@
 //! The metrics of a node with their names, units and buckets. The names are stable. Metrics that change with every proposal
 //! are counted inside the replica, which needs no locks or atomics, and are published with the node's status.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_core::types::EntryId;
 use quorate_replica::status::Histogram;
 
 use crate::status::Published;
@@ -99,9 +100,22 @@ pub struct Metrics {
     pub divergences: AtomicU64,
     /// Messages from peers that no correct node sends.
     pub messages_refused: AtomicU64,
+    /// The applied index, and the checksum of the state at that index.
+    state_checksum: Mutex<(u64, u64)>,
 }
 
 impl Metrics {
+    /// Records the applier's running hash. The term is included, so that two histories also differ if their replies are equal.
+    pub(crate) fn set_state_checksum(&self, applied: EntryId, hash: u64) {
+        *self.state_checksum.lock().unwrap_or_else(PoisonError::into_inner) =
+            (applied.index.0, hash ^ applied.term.0);
+    }
+
+    /// The applied index and the checksum at that index.
+    pub(crate) fn state_checksum(&self) -> (u64, u64) {
+        *self.state_checksum.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Adds to a counter.
     pub(crate) fn add(counter: &AtomicU64, count: u64) {
         counter.fetch_add(count, Ordering::Relaxed);
@@ -233,6 +247,7 @@ mod export {
             }
             encode_snapshots(&mut encoder, replica)?;
             encode_gauges(&mut encoder, status)?;
+            encode_certificates(&mut encoder, status)?;
             self.encode_outcomes(&mut encoder, replica)?;
             encode_step_downs(&mut encoder, replica)?;
             encode_peers(encoder, status)
@@ -372,6 +387,23 @@ mod export {
         for (name, help, value) in gauges {
             let metric = ConstGauge::new(signed(value));
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
+        }
+        Ok(())
+    }
+
+    fn encode_certificates(
+        encoder: &mut DescriptorEncoder<'_>,
+        status: &NodeStatus,
+    ) -> Result<(), std::fmt::Error> {
+        let name = "quorate_certificate_expiry_timestamp";
+        let help =
+            "Unix time at which a certificate expires, by certificate (`node` or `ca`); absent without TLS";
+        let mut family = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
+        for (certificate, expiry_s) in [("node", status.certificate_expiry_s), ("ca", status.ca_expiry_s)] {
+            if expiry_s > 0 {
+                ConstGauge::new(signed(expiry_s))
+                    .encode(family.encode_family(&[("certificate", certificate)])?)?;
+            }
         }
         Ok(())
     }

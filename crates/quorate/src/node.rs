@@ -45,6 +45,7 @@ pub struct NodeBuilder<S> {
     pub(crate) joins: Option<ClusterId>,
     pub(crate) listen: Listen,
     pub(crate) api_address: String,
+    pub(crate) advertise: Option<String>,
     pub(crate) tls: Option<Tls>,
     pub(crate) config: Config,
     pub(crate) skipped: Vec<String>,
@@ -111,6 +112,15 @@ impl<S: StateMachine> NodeBuilder<S> {
     #[must_use]
     pub fn joins(mut self, cluster: ClusterId) -> Self {
         self.joins = Some(cluster);
+        self
+    }
+
+    /// The address at which peers reach a node that has joined (`host:port`). The node announces it
+    /// to its peers, so set it when the node has moved since [`Node::add_member`]. A node that is
+    /// listed in [`NodeBuilder::peers`] announces that address instead.
+    #[must_use]
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.advertise = Some(address.into());
         self
     }
 
@@ -271,6 +281,7 @@ impl<S: StateMachine> Node<S> {
             joins: None,
             listen: Listen::OwnPeerAddress,
             api_address: String::new(),
+            advertise: None,
             tls: None,
             config: Config::default(),
             skipped: Vec::new(),

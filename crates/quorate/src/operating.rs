@@ -95,6 +95,20 @@ impl<S> Node<S> {
         self.ask_cluster(ClusterRequest::Change(Change::Remove { node })).await.map(|_| ())
     }
 
+    /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example
+    /// from service discovery. Use it when this node and that member have both moved, so that
+    /// neither can tell the other its [advertised](crate::NodeBuilder::advertise) address.
+    ///
+    /// Needs no leader. The hint is ignored if the member is connected, is listed in
+    /// [`NodeBuilder::peers`](crate::NodeBuilder::peers), or has announced its address since this
+    /// node started.
+    pub async fn suggest_address(&self, id: u64, address: impl Into<String>) {
+        if let Some(node) = NodeId::checked(id) {
+            // A stopped node needs no addresses.
+            let _ = self.inner.inbox.send(Mail::AddressHint(node, address.into())).await;
+        }
+    }
+
     async fn ask_cluster(&self, request: ClusterRequest) -> ClusterOutcome {
         let (reply, answer) = oneshot::channel();
         match self.inner.inbox.try_send(Mail::Cluster(ClusterMail { request, reply })) {

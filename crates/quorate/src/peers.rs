@@ -1,7 +1,7 @@
 //! The links to the other nodes. `Peers` encodes each message and queues it on the link to its receiver. The main loop shares `Peers` with the log
 //! thread, which sends the messages that had to wait for an fsync. Only the main loop adds and removes links.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -36,33 +36,33 @@ struct Linked {
     unwanted_since: Option<Instant>,
 }
 
-/// Which nodes may connect: the members, and nodes with a higher id than any id in this node's log. Such a node may
+/// Which nodes may connect: the members, and nodes whose id is still unused according to this node's log. Such a node may
 /// be a new member that this node does not know yet. A removed node may not connect.
 #[derive(Default)]
-pub(crate) struct KnownMembers(Mutex<(BTreeSet<NodeId>, u64)>);
+pub(crate) struct KnownMembers(Mutex<Membership>);
 
 impl KnownMembers {
     /// Replaces the known member ids with those of `membership`.
     pub(crate) fn update(&self, membership: &Membership) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *known = (membership.members(), membership.id_last());
+        known.clone_from(membership);
     }
 
     /// Whether `node` counts as a member. A joining node knows no members yet, and treats every node as a member.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.0.contains(&node) || known.0.is_empty()
+        known.members().contains(&node) || known.voters.is_empty()
     }
 
     /// Whether `node` is a member according to the log.
     pub(crate) fn names(&self, node: NodeId) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).0.contains(&node)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).members().contains(&node)
     }
 
-    /// Whether `node` may connect: it is a member, or its id is higher than all ids in the log.
+    /// Whether `node` may connect: it is a member, or its id is still unused according to the log.
     pub(crate) fn admits(&self, node: NodeId) -> bool {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.0.contains(&node) || node.get() > known.1
+        known.members().contains(&node) || known.is_unused(node)
     }
 }
 

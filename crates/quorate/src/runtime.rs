@@ -20,6 +20,7 @@ use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::peer_message::PeerMessage;
 use quorate_replica::replica::Replica;
+use quorate_tls::Tls;
 use quorate_transport::{ListenerHandle, SharedBootstrap};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -60,6 +61,7 @@ pub(crate) struct Loop {
     pub(crate) bootstrap: Arc<SharedBootstrap>,
     pub(crate) jobs: Jobs,
     pub(crate) directory: Directory,
+    pub(crate) tls: Option<Tls>,
     pub(crate) published: watch::Sender<Arc<Published>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stop: CancellationToken,
@@ -175,6 +177,11 @@ impl Loop {
                 self.send(peer, &PeerMessage::Introduction { members });
             }
             Mail::AskStatus(answers) => self.ask_status(&answers),
+            Mail::AddressHint(peer, address) => {
+                if !self.peers.status(peer).is_some_and(|link| link.connected) {
+                    self.directory.on_hint(&self.replica.raft().membership(), peer, address);
+                }
+            }
         }
         Ok(())
     }
@@ -198,6 +205,9 @@ impl Loop {
                 self.peers.reconnect_now(from);
                 self.replica.step(Input::PeerConnected { peer: from });
                 let membership = self.replica.raft().membership();
+                if let Some((_, address)) = members.iter().find(|(node, _)| *node == from) {
+                    self.directory.on_announcement(&membership, from, address);
+                }
                 if self.directory.on_introduction(&membership, members) {
                     self.link(&membership);
                 }
@@ -463,6 +473,10 @@ impl Loop {
                 tracing::warn!(node, "this node was removed from the cluster: stop it");
                 self.link(&self.replica.raft().membership());
             }
+            let membership = self.replica.raft().membership();
+            if self.directory.take_moves(&membership, now) {
+                self.link(&membership);
+            }
             for removed in self.peers.sweep() {
                 self.inbound.close(removed);
             }
@@ -502,7 +516,13 @@ impl Loop {
         let raft = self.replica.raft();
         let members = raft.membership();
         let commits = self.commits.recent(&replica.metrics.commit_latency_us);
+        let expiry = self.tls.as_ref().map(Tls::expiry).unwrap_or_default();
+        let (checksum_index, state_checksum) = self.metrics.state_checksum();
         NodeStatus {
+            certificate_expiry_s: expiry.certificate_s.unwrap_or(0),
+            ca_expiry_s: expiry.ca_s.unwrap_or(0),
+            checksum_index,
+            state_checksum,
             commit_p50_us: percentile_us(&commits, 50),
             commit_p99_us: percentile_us(&commits, 99),
             voter: members.is_voter(raft.node()),
@@ -523,6 +543,7 @@ impl Loop {
             address: link.as_ref().map(|link| link.address.clone()).unwrap_or_default(),
             connected: link.as_ref().is_some_and(|link| link.connected),
             last_error: link.as_ref().and_then(|link| link.last_error.clone()).unwrap_or_default(),
+            rejected: link.as_ref().is_some_and(|link| link.rejected),
             matched_index: matched,
             lag_entries: if progress.is_some() { raft.last.index.0.saturating_sub(matched) } else { 0 },
             send_failures: link.as_ref().map_or(0, |link| link.frames_dropped),

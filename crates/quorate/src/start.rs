@@ -257,7 +257,7 @@ async fn wire<S: StateMachine>(
 
     let endpoint = endpoint(&plan, &config, incarnation, &bootstrap, &known_peers, Arc::clone(&welcome))?;
     let endpoint = Arc::new(Endpoint { tls: builder.tls.clone(), ..endpoint });
-    if let Some(tls) = builder.tls {
+    if let Some(tls) = builder.tls.clone() {
         links.spawn(tls.keep_current());
     }
     let connect = connect(&endpoint, &inbox, &tasks, links.clone(), incarnation);
@@ -284,7 +284,7 @@ async fn wire<S: StateMachine>(
     if let Some(name) = found {
         replica.step(Input::SnapshotTaken { name });
     }
-    let reached = addresses.get(&plan.node).cloned().unwrap_or(listens);
+    let reached = addresses.get(&plan.node).or(builder.advertise.as_ref()).cloned().unwrap_or(listens);
     let status = first_status(&plan, &replica, reached, builder.api_address, features);
     let status = NodeStatus { bootstrapping: bootstrap.cluster().is_none(), ..status };
     let published = Published { status, replica: replica.status().metrics };
@@ -316,7 +316,10 @@ async fn wire<S: StateMachine>(
         known_peers,
         bootstrap: Arc::clone(&bootstrap),
         jobs,
-        directory: Directory::new(plan.node, addresses),
+        directory: Directory::new(plan.node, addresses)
+            .advertising(builder.advertise)
+            .cached_in(&builder.directory),
+        tls: builder.tls,
         published: published_sender,
         metrics: Arc::clone(&metrics),
         stop: stop.clone(),

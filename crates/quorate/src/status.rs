@@ -93,6 +93,14 @@ pub struct NodeStatus {
     pub timer_late_ms: u64,
     /// How often the node's state differed from the state of a peer.
     pub divergences: u64,
+    /// The applied index to which `state_checksum` belongs; 0 if the node has applied nothing since its start.
+    pub checksum_index: u64,
+    /// A checksum of the results of all commands up to `checksum_index`. Nodes with different checksums at the same index have diverged.
+    pub state_checksum: u64,
+    /// When the node's certificate expires, in seconds since the Unix epoch; 0 without TLS.
+    pub certificate_expiry_s: u64,
+    /// When the CA that signed the node's certificate expires, in seconds since the Unix epoch; 0 without TLS or if unknown.
+    pub ca_expiry_s: u64,
     /// The median fsync duration in the last minutes, in microseconds (upper bound of the histogram bucket).
     pub fsync_p50_us: u64,
     /// The 99th percentile of the fsync duration in the last minutes, in microseconds.
@@ -128,6 +136,8 @@ pub struct PeerStatus {
     pub connected: bool,
     /// Why the link to the peer is not connected; empty while it is connected.
     pub last_error: String,
+    /// Whether the last connection reached the peer, but one side rejected the other's identity or certificate.
+    pub rejected: bool,
     /// The last entry that the peer is known to have. Only a leader knows it; otherwise 0.
     pub matched_index: u64,
     /// The number of entries that the peer lacks. Only a leader knows it; otherwise 0.
@@ -265,6 +275,10 @@ impl NodeStatus {
                 &mut self.divergences,
                 &mut self.commit_p50_us,
                 &mut self.commit_p99_us,
+                &mut self.checksum_index,
+                &mut self.state_checksum,
+                &mut self.certificate_expiry_s,
+                &mut self.ca_expiry_s,
             ],
             flags: vec![
                 &mut self.voter,
@@ -290,7 +304,7 @@ impl PeerStatus {
                 &mut self.send_failures,
                 &mut self.sent_bytes,
             ],
-            flags: vec![&mut self.connected],
+            flags: vec![&mut self.connected, &mut self.rejected],
         }
     }
 }
@@ -390,6 +404,10 @@ mod tests {
             voters_active: 2,
             timer_late_ms: 9,
             divergences: 1,
+            checksum_index: 96,
+            state_checksum: 0xfeed,
+            certificate_expiry_s: 1_800_000_000,
+            ca_expiry_s: 1_900_000_000,
             fsync_p50_us: 64,
             fsync_p99_us: 512,
             commit_p50_us: 1_024,
@@ -404,6 +422,7 @@ mod tests {
                 node: 1,
                 last_error: "connection refused".into(),
                 clock_skew_ms: Some(-7),
+                rejected: true,
                 ..PeerStatus::default()
             }],
         }

@@ -323,6 +323,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                         // Ignore a send error: the caller may have stopped waiting.
                         let _ = caller.send(answer.finish(now_us));
                     }
+                    self.metrics.set_state_checksum(self.applier.applied(), self.applier.state_hash());
                     report(&self.inbox, Mail::Done(applied.report));
                 }
                 ApplierJob::TakeSnapshot { term } => {
@@ -360,6 +361,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             failed(error)
         })?;
         tracing::info!(last = %last, "restored a peer's snapshot");
+        self.metrics.set_state_checksum(self.applier.applied(), self.applier.state_hash());
         report(&self.inbox, Mail::Done(self.applier.restored()));
         Ok(())
     }

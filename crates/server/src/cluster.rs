@@ -1,16 +1,19 @@
 //! The routes for the cluster status, the settings of the node, and sessions.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum_core::response::Response;
-use quorate::{ClusterError, MemberStatus, NodeStatus, ProposeError};
-use quorate_api::cluster::{ClusterStatus, Member, MemberFailed, NodeConfig, OpenSession, SessionOpened};
+use quorate::{ClusterError, MemberStatus, NodeStatus, PeerStatus, ProposeError};
+use quorate_api::cluster::{
+    ClusterStatus, Member, MemberFailed, NodeConfig, OpenSession, SessionOpened, StateChecksum,
+};
 use quorate_api::header::{format_session, parse_session};
 
 use crate::app::{App, within};
 use crate::call::Call;
 use crate::problem::{Failure, json};
+use crate::webhook_health;
 
 impl App {
     /// The id of the cluster in hex. Fails while the node is not bootstrapped.
@@ -28,7 +31,8 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
         return Err(Failure::cluster(&ClusterError::Removed));
     }
     let timeout = call.timeout()?.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX);
-    let answers = app.node.cluster_status(timeout).await;
+    let (answers, webhooks) =
+        tokio::join!(app.node.cluster_status(timeout), webhook_health::read(&app, timeout));
     let statuses: Vec<&NodeStatus> =
         answers.iter().filter_map(|answer| answer.status.as_ref().ok()).collect();
     let commit = statuses.iter().map(|status| status.commit_index).max().unwrap_or(0);
@@ -42,7 +46,16 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
         .flat_map(|status| &status.peers)
         .filter_map(|peer| Some((peer.node, peer.clock_skew_ms?)))
         .collect();
-    let mut cluster = ClusterStatus { leader, voters, members: Vec::new(), failed: Vec::new() };
+    let own = app.node.status();
+    let mut cluster = ClusterStatus {
+        cluster: app.node.cluster_id().map(|id| id.to_string()),
+        node: Some(own.node),
+        leader,
+        voters,
+        members: Vec::new(),
+        failed: Vec::new(),
+        failing_webhooks: webhook_health::failing(webhooks.unwrap_or_default()),
+    };
     for MemberStatus { node: id, address, status } in answers {
         let peer = Some(address).filter(|address| !address.is_empty());
         match status {
@@ -50,7 +63,11 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
                 let clock_skew_ms = skews.get(&id).copied();
                 cluster.members.push(Member { peer, clock_skew_ms, ..member(&app, status, commit) });
             }
-            Err(error) => cluster.failed.push(MemberFailed { id, peer, reason: error.to_string() }),
+            Err(error) => {
+                let rejected = own.peers.iter().any(|link| link.node == id && link.rejected);
+                let (reason, api) = (error.to_string(), configured_api(&app, id));
+                cluster.failed.push(MemberFailed { id, peer, reason, api, rejected });
+            }
         }
     }
     cluster.members.sort_by_key(|member| member.id);
@@ -61,7 +78,9 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
 /// Converts the status of a node into its entry in the cluster status. `commit`: the highest known commit index.
 pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
     let id = status.node;
-    let configured = app.members.iter().find(|member| member.id == id).and_then(|member| member.api.clone());
+    let configured = configured_api(app, id);
+    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let left_s = |expiry_s: u64| (expiry_s > 0).then(|| expiry_s.wrapping_sub(now_s).cast_signed());
     Member {
         id,
         peer: None,
@@ -84,6 +103,13 @@ pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
         lag: commit.saturating_sub(status.applied_index),
         clock_skew_ms: None,
         divergences: status.divergences,
+        checksum: (status.checksum_index > 0).then(|| StateChecksum {
+            index: status.checksum_index,
+            value: format!("{:016x}", status.state_checksum),
+        }),
+        unreachable: status.peers.into_iter().filter_map(failed_link).collect(),
+        certificate_expires_in_s: left_s(status.certificate_expiry_s),
+        ca_expires_in_s: left_s(status.ca_expiry_s),
         fsync_p50_us: Some(status.fsync_p50_us).filter(|us| *us > 0),
         fsync_p99_us: Some(status.fsync_p99_us).filter(|us| *us > 0),
         commit_p50_us: Some(status.commit_p50_us).filter(|us| *us > 0),
@@ -91,6 +117,22 @@ pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
         version: status.version,
         feature_level: Some(status.feature_level).filter(|level| *level > 0),
     }
+}
+
+fn configured_api(app: &App, id: u64) -> Option<String> {
+    app.members.iter().find(|member| member.id == id).and_then(|member| member.api.clone())
+}
+
+/// `None` if the link is connected or still on its first attempt.
+fn failed_link(link: PeerStatus) -> Option<MemberFailed> {
+    let PeerStatus { node: id, address, connected, last_error: reason, rejected, .. } = link;
+    (!connected && !reason.is_empty()).then_some(MemberFailed {
+        id,
+        peer: Some(address),
+        reason,
+        api: None,
+        rejected,
+    })
 }
 
 /// `GET /v1/config`: the settings of this node, without secrets.

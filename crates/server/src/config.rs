@@ -410,7 +410,11 @@ impl ServerConfig {
     /// The address at which the other nodes reach this node, which listens at `bound`. `None` if the node listens on all addresses of its machine and
     /// `advertise.peer` is not set.
     pub fn advertised_peer(&self, bound: SocketAddr) -> Option<String> {
-        address_for_others(self.advertise.peer.as_ref(), bound)
+        // Keep a host name in `listen.peer` unresolved, because its IP address may change.
+        let name =
+            host_and_port(&self.listen.peer).ok().filter(|_| self.listen.peer.parse::<SocketAddr>().is_err());
+        let name = name.map(|(host, _)| format!("{host}:0"));
+        address_for_others(self.advertise.peer.as_ref().or(name.as_ref()), bound)
     }
 
     /// The address at which clients reach this node. `None` if no address is configured and `bound` is a wildcard address such as `0.0.0.0`.

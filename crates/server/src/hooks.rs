@@ -37,26 +37,34 @@ use crate::translate;
 /// `GET /v1/hooks`: lists all hooks with their delivery progress.
 pub(crate) async fn list(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["consistency", "timeout"])?;
-    let read = |registry: &Registry| {
-        let behind = |hook: &Hook| registry.feed_len_after(hook.place);
-        let hooks = registry.hooks();
-        let hooks = hooks.iter().map(|(name, hook)| (name.to_owned(), hook.clone(), behind(hook)));
-        Ok((hooks.collect::<Vec<_>>(), registry.feed_start().unwrap_or_default()))
-    };
     let word = app.feed_word().await;
-    app.read(&call, read).await?.answer(|(hooks, start)| {
-        let status = |(name, hook, lag): (String, Hook, u64)| {
-            let Hook { url, filter, place, is_paused, cluster, error, .. } = hook;
-            let state = match is_paused {
-                true => HookState::Paused,
-                false if cluster != word => HookState::Restored,
-                false if place < start => HookState::Compacted,
-                false => HookState::Active,
-            };
-            HookStatus { name, url, filter, state, position: app.position(place), lag, error }
+    let read = app.read(&call, |registry| Ok(progress(registry))).await?;
+    read.answer(|progress| Ok(HookList { hooks: statuses(&app, progress, word) }))
+}
+
+/// Each hook with its name and its lag, and the start of the feed.
+type Progress = (Vec<(String, Hook, u64)>, Place);
+
+pub(crate) fn progress(registry: &Registry) -> Progress {
+    let hooks = registry.hooks();
+    let hooks =
+        hooks.iter().map(|(name, hook)| (name.to_owned(), hook.clone(), registry.feed_len_after(hook.place)));
+    (hooks.collect(), registry.feed_start().unwrap_or_default())
+}
+
+/// `word` identifies this cluster's feed; see [`App::feed_word`].
+pub(crate) fn statuses(app: &App, (hooks, start): Progress, word: u32) -> Vec<HookStatus> {
+    let status = |(name, hook, lag): (String, Hook, u64)| {
+        let Hook { url, filter, place, is_paused, cluster, error, .. } = hook;
+        let state = match is_paused {
+            true => HookState::Paused,
+            false if cluster != word => HookState::Restored,
+            false if place < start => HookState::Compacted,
+            false => HookState::Active,
         };
-        Ok(HookList { hooks: hooks.into_iter().map(status).collect() })
-    })
+        HookStatus { name, url, filter, state, position: app.position(place), lag, error }
+    };
+    hooks.into_iter().map(status).collect()
 }
 
 /// `PUT /v1/hooks/{name}`: adds a hook or replaces its settings.
@@ -211,7 +219,9 @@ impl Courier {
         let (body, started) = (Bytes::from(body.unwrap_or_default()), Instant::now());
         let (mut breaker, mut jitter, mut told) = (Breaker::new(BREAKER), Jitter::from_entropy(), None);
         for failed in 1.. {
-            let Err(error) = self.send(hook, event, body.clone()).await else { return };
+            let sent = self.send(hook, event, body.clone()).await;
+            self.app.telemetry.webhooks.count_attempt(&sent);
+            let Err(error) = sent else { return };
             if told.as_ref() != Some(&error) {
                 tracing::warn!(hook = name, error, "cannot deliver an event to a hook");
                 self.report(name, hook, before, Some(error.clone())).await;

@@ -40,6 +40,7 @@ mod config_file;
 mod connection;
 mod connection_limit;
 mod definitions;
+mod discovery;
 mod feed;
 mod grpc;
 mod grpc_body;
@@ -76,6 +77,7 @@ mod translate;
 mod ui;
 mod waiting;
 mod watch;
+mod webhook_health;
 
 pub use config::{
     ClusterSettings, ConfigError, DumpedSetting, HookSettings, LimitSettings, ListenSettings, LogFormat,

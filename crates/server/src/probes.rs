@@ -12,6 +12,7 @@ use crate::app::App;
 use crate::call::Call;
 use crate::cluster::member;
 use crate::problem::{Failure, json};
+use crate::webhook_health;
 
 /// `GET /livez` fails only if the node must be restarted.
 pub(crate) async fn livez(app: App, call: Call) -> Result<Response, Failure> {
@@ -38,7 +39,12 @@ pub(crate) async fn metrics(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let sizes = app.node.read_stale(|registry| (registry.instances(), registry.bytes()));
     // Read the size of the state with a timeout, so that `/metrics` still answers if the node hangs.
-    if let Ok(Ok(Stale { value: (instances, bytes), .. })) = tokio::time::timeout(PATIENCE, sizes).await {
+    let (sizes, webhooks) =
+        tokio::join!(tokio::time::timeout(PATIENCE, sizes), webhook_health::read(&app, PATIENCE));
+    if let Some(webhooks) = webhooks {
+        app.telemetry.webhooks.update(webhooks);
+    }
+    if let Ok(Ok(Stale { value: (instances, bytes), .. })) = sizes {
         app.telemetry.instances.set(i64::try_from(instances).unwrap_or(i64::MAX));
         app.telemetry.state_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }

@@ -27,8 +27,8 @@ use crate::access::tell_if_open;
 use crate::app::App;
 use crate::config::{ConfigError, ServerConfig};
 use crate::connection_limit::fit_to_open_files;
-use crate::hooks;
 use crate::task::boxed;
+use crate::{discovery, hooks};
 
 /// The entry point of this crate: call `Server::start` to run a Quorate node with its HTTP API.
 pub struct Server;
@@ -143,6 +143,13 @@ impl Server {
         tokio::spawn(boxed(async move {
             deliveries.1.run_until_cancelled(deliveries.0).await;
         }));
+        if let Some(seed) = config.cluster.join.clone() {
+            let discovery = discovery::run(node.clone(), seed, tls.clone());
+            let discovery = stopping.clone().run_until_cancelled_owned(discovery);
+            tokio::spawn(boxed(async move {
+                discovery.await;
+            }));
+        }
         if tls.is_some() {
             let (app, stopping) = (app.clone(), stopping.clone());
             connections.spawn(boxed(async move {
@@ -258,6 +265,10 @@ async fn start_node(
         Some(cluster) => builder.joins(cluster),
         None => builder,
     };
+    let builder = match config.advertised_peer(peer_address) {
+        Some(address) => builder.advertise(address),
+        None => builder,
+    };
     let builder = match tls {
         Some(tls) => builder.tls(tls),
         None => builder,
@@ -288,7 +299,7 @@ fn bound(
     let listen = || {
         let listener = match given {
             Some(listener) => listener,
-            None => TcpListener::bind(address)?,
+            None => quorate::bind_listener(address)?,
         };
         // Ask for the largest listen backlog; the kernel caps the value. With the default of 128, further clients that connect at the same moment
         // would wait a second for a TCP retransmission.

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use quorate::Node;
 use quorate_api::problem::Fate;
 
 use crate::problem::Failure;
+use crate::webhook_health::WebhookMetrics;
 
 /// The metrics of the HTTP interface. Every label has few values: routes, methods, status codes, outcomes.
 pub(crate) struct Telemetry {
@@ -26,6 +28,7 @@ pub(crate) struct Telemetry {
     requests: Family<RequestLabels, Counter>,
     durations: Family<RouteLabels, Histogram, fn() -> Histogram>,
     proposals: Family<OutcomeLabels, Counter>,
+    pub(crate) webhooks: Arc<WebhookMetrics>,
     /// The number of instances of all machines.
     pub(crate) instances: Gauge,
     /// The memory of all instances and definitions, in bytes.
@@ -64,6 +67,8 @@ impl Telemetry {
     pub(crate) fn new<S: quorate::StateMachine>(node: &Node<S>) -> Telemetry {
         let mut registry = Registry::default();
         node.register_metrics(&mut registry);
+        let webhooks = Arc::<WebhookMetrics>::default();
+        registry.register_collector(Box::new(Arc::clone(&webhooks)));
         let requests = Family::<RequestLabels, Counter>::default();
         let durations: Family<RouteLabels, Histogram, fn() -> Histogram> =
             Family::new_with_constructor(|| Histogram::new(DURATION_BUCKETS_S));
@@ -116,6 +121,7 @@ impl Telemetry {
             requests,
             durations,
             proposals,
+            webhooks,
             instances,
             state_bytes,
             connections,

@@ -88,3 +88,98 @@ fn a_node_that_answers_only_the_caller_is_named_as_cut_off() {
         "node 3 runs, but the other nodes do not reach it at n3:7481",
     );
 }
+
+/// The status that `node` of cluster `a` reports while node 1 leads.
+fn view(node: u64, nodes: [Value; 3]) -> ClusterStatus {
+    ClusterStatus { node: Some(node), cluster: Some("a".to_owned()), ..status(Some(1), nodes) }
+}
+
+/// Regression test: only the most complete status was examined, and node 2 reaches everybody.
+#[test]
+fn a_cut_between_two_nodes_is_found_although_a_third_reaches_both() {
+    let (well, silent) = (|| json!({}), || json!("timed out"));
+    let views = [
+        view(1, [well(), well(), silent()]),
+        view(2, [well(), well(), well()]),
+        view(3, [silent(), well(), well()]),
+    ];
+    check(&views, &["partial_partition 3"], "node 1 cannot reach node 3 at n3:7481, nor node 3 node 1");
+    check(&views[1..], &["partial_partition 1"], "node 3 cannot reach node 1 at n1:7481, although");
+    // One status is enough if a member knows that its link is down.
+    let link = |rejected| json!({"unreachable": [{"id": 3, "reason": "why", "rejected": rejected}]});
+    check(&[view(2, [link(false), well(), well()])], &["partial_partition 3"], "node 1 cannot reach node 3");
+    check(
+        &[view(2, [link(true), well(), well()])],
+        &["rejected 3"],
+        "from node 1 to node 3 is rejected: why",
+    );
+    // A node that is down is one problem, not one for each link to it.
+    let down = [1, 2].map(|node| view(node, [link(false), link(false), silent()]));
+    check(&down, &["not_reached 3"], "did not answer");
+}
+
+#[test]
+fn the_problems_of_a_node_that_is_cut_off_are_found_too() {
+    let (well, silent) = (|| json!({}), || json!("timed out"));
+    let mut views =
+        [view(1, [well(), well(), silent()]), view(3, [silent(), silent(), json!({"disk_full": true})])];
+    check(&views, &["disk_full 3", "not_reached 3"], "the disk of node 3");
+    views[0].failed[0].rejected = true;
+    check(&views[..1], &["rejected 3"], "the connection to node 3 at n3:7481 is rejected");
+}
+
+#[test]
+fn nodes_that_contradict_each_other_are_named() {
+    let at = |index, value| json!({"checksum": {"index": index, "value": value}});
+    check(&[view(1, [at(9, "aa"), at(9, "aa"), at(8, "bb")])], &[], "");
+    let differ = view(1, [at(9, "aa"), at(9, "bb"), at(9, "bb")]);
+    check(
+        &[differ],
+        &["diverged null"],
+        "after entry 9 the checksum of the state is aa on node 1, but bb on nodes 2, 3",
+    );
+    let leader = |term| json!({"role": "leader", "term": term});
+    check(&[view(1, [leader(2), leader(1), json!({})])], &[], "");
+    check(
+        &[view(1, [leader(2), leader(2), json!({})])],
+        &["diverged null"],
+        "nodes 1, 2 lead in the same term 2",
+    );
+
+    let ours = view(1, [at(9, "aa"), at(9, "aa"), at(9, "aa")]);
+    let other = ClusterStatus {
+        cluster: Some("b".to_owned()),
+        ..view(1, [at(9, "bb"), json!("down"), json!("down")])
+    };
+    check(&[ours, other], &["different_clusters null"], "nodes 1, 2, 3 in a; node 1 in b");
+}
+
+#[test]
+fn risks_are_named_before_they_cause_an_outage() {
+    let one = |change: Value| [view(1, [json!({}), change, json!({})])];
+    let days = |days: i64| days * 86_400;
+    check(&one(json!({"certificate_expires_in_s": days(14), "ca_expires_in_s": days(3_000)})), &[], "");
+    for (left_s, words) in
+        [(days(13), "expires in 13 days"), (days(1), "in 24 hours"), (10, "in 10 s"), (-1, "has expired")]
+    {
+        check(&one(json!({"certificate_expires_in_s": left_s})), &["certificate_expiry 2"], words);
+    }
+    check(
+        &one(json!({"ca_expires_in_s": days(2)})),
+        &["certificate_expiry 2"],
+        "the CA certificate of node 2",
+    );
+
+    let [healthy] = one(json!({}));
+    check(&[ClusterStatus { voters: Some(2), ..healthy.clone() }], &["two_voters null"], "needs both");
+    for (state, words) in
+        [("active", "deliveries fail"), ("restored", "restore"), ("compacted", "no longer kept")]
+    {
+        let webhook = serde_json::from_value(json!({"name": "mail", "state": state, "lag": 4})).unwrap();
+        check(
+            &[ClusterStatus { failing_webhooks: vec![webhook], ..healthy.clone() }],
+            &["webhook_failing null"],
+            words,
+        );
+    }
+}

@@ -81,8 +81,17 @@ pub(crate) fn verify(output: &mut Output, path: &Path) -> Result<Exit, Failure> 
 }
 
 /// Runs `backup restore`: creates the data folder of a new cluster from a backup file.
-pub(crate) fn restore(output: &mut Output, path: &Path, data_dir: &Path) -> Result<Exit, Failure> {
-    let restored = quorate::recovery::restore(path, data_dir, FEATURE_LEVEL_MAX);
+pub(crate) fn restore(
+    output: &mut Output,
+    path: &Path,
+    data_dir: &Path,
+    id: Option<u64>,
+) -> Result<Exit, Failure> {
+    let checked = |id| {
+        quorate::NodeId::checked(id).ok_or_else(|| Failure::usage(format!("--id {id}: invalid node id")))
+    };
+    let restored =
+        quorate::recovery::restore(path, data_dir, id.map(checked).transpose()?, FEATURE_LEVEL_MAX);
     let restored = restored.map_err(|error| match error {
         RecoveryError::Backup(error) => unusable(&error),
         error @ (RecoveryError::Refused(_)

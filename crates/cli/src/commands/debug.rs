@@ -16,11 +16,11 @@ use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
 use crate::args::Common;
-use crate::commands::why::{Diagnosis, TIMEOUT};
+use crate::commands::why::{Diagnosis, TIMEOUT, ask_cluster};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::stderr::warn;
-use crate::waiting::{ask_all, client_of};
+use crate::waiting::{client_of, lookup_time};
 
 /// The content of the diagnostic archive that `quorate debug zip` writes.
 #[derive(Default)]
@@ -45,9 +45,9 @@ pub(crate) async fn zip(
     common: &Common,
     file: Option<PathBuf>,
 ) -> Result<Exit, Failure> {
-    let timeout = common.timeout(TIMEOUT)?;
     let config = common.client()?;
-    let answers = ask_all(&config, timeout).await;
+    let timeout = common.timeout(TIMEOUT + lookup_time(&config))?;
+    let answers = ask_cluster(&config, timeout).await;
     let diagnosis = Diagnosis::new(&answers);
     if diagnosis.status.is_none() {
         let none = diagnosis.findings.into_iter().next().expect("without an answer there is one finding");
@@ -74,7 +74,8 @@ pub(crate) async fn zip(
         collected.missing.extend(node.missing);
     }
     let silent = diagnosis.findings.into_iter().filter(|finding| {
-        finding.code == FindingCode::NotReached && finding.node.is_none_or(|id| !members.contains_key(&id))
+        matches!(finding.code, FindingCode::NotReached | FindingCode::Rejected)
+            && finding.node.is_none_or(|id| !members.contains_key(&id))
     });
     collected.missing.extend(silent.map(|finding| finding.what));
     collected.missing.sort();

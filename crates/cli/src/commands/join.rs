@@ -10,12 +10,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate::Level;
+use quorate::{Level, bind_listener};
 use quorate_api::cluster::{AddMember, MemberAdded};
 use quorate_api::meaning::Exit;
 use quorate_api::problem::Fate;
-use quorate_client::{Client, ClientConfig, ClientError, ClientTls, Endpoint};
+use quorate_client::{Client, ClientConfig, ClientError, Endpoint};
 use quorate_server::{Listeners, Origin, ServerConfig};
+use quorate_tls::Tls;
 
 use crate::failure::Failure;
 use crate::stderr::note;
@@ -31,24 +32,21 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
     if config.joined().map_err(|error| Failure::new(Exit::Error, error.to_string()))?.is_some() {
         // The join is complete, so remove the marker file `JOINING`. A failure to remove it does no harm.
         let _ = std::fs::remove_file(note_file);
-        note("this node is a member of its cluster already: --join has no effect");
+        note(
+            "this node is a member of its cluster already: --join only helps it to find members that have moved",
+        );
         return Ok(Listeners::default());
     }
     let asked_before = std::fs::read_to_string(&note_file).ok();
     let listener = bind(&config.listen.peer, asked_before.as_deref())?;
     let address = listener.local_addr();
     let address = address.map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
-    let advertised = config.advertised_peer(address).ok_or_else(|| {
+    let told = config.advertised_peer(address).ok_or_else(|| {
         Failure::usage(format!("the other nodes cannot connect to {address}"))
             .hint("give the address that they can use with --advertise-peer HOST:PORT, or listen on one with --listen-peer HOST:PORT")
     })?;
-    // Announce the host name to the cluster unresolved, because its IP address may change. If the port is 0, announce the bound port.
-    let told = match config.listen.peer.rsplit_once(':') {
-        Some((host, port)) if port != "0" && config.advertise.peer.is_none() => format!("{host}:{port}"),
-        Some(_) | None => advertised,
-    };
     // The join request uses the node's own certificate as its TLS client certificate.
-    let tls = config.certs.as_deref().map(ClientTls::open).transpose()?;
+    let tls = config.certs.as_deref().map(Tls::open).transpose()?.map(|tls| tls.api_client());
     let client = Client::new(ClientConfig { tls, ..ClientConfig::new(vec![Endpoint::parse(&member)?]) })?;
     // An explicit node id normally means that `cluster add` has already added this node. Then the join request leaves the membership unchanged.
     let named = config
@@ -121,11 +119,11 @@ fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failur
     let port_of = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
     if let Some((host, "0")) = address.rsplit_once(':')
         && let Some(port) = asked_before.and_then(port_of)
-        && let Ok(listener) = TcpListener::bind(format!("{host}:{port}"))
+        && let Ok(listener) = bind_listener(&format!("{host}:{port}"))
     {
         return Ok(listener);
     }
-    TcpListener::bind(address)
+    bind_listener(address)
         .map_err(|error| Failure::new(Exit::Error, format!("cannot listen on {address}: {error}")))
 }
 

@@ -13,7 +13,7 @@ use crate::commands::cluster::role;
 use crate::failure::Failure;
 use crate::output::{Output, number};
 use crate::stderr::note;
-use crate::waiting::{ask_all, no_answer, statuses};
+use crate::waiting::{ask_all, lookup_time, no_answer, statuses};
 
 /// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -30,7 +30,8 @@ struct Sample {
 
 /// Runs `quorate top`, which prints the status of the cluster at regular intervals. With JSON output, each update is one JSON object.
 pub(crate) async fn top(output: &mut Output, common: &Common, arguments: &TopArgs) -> Result<Exit, Failure> {
-    let (config, timeout) = (common.client()?, common.timeout(TIMEOUT)?);
+    let config = common.client()?;
+    let timeout = common.timeout(TIMEOUT + lookup_time(&config))?;
     let client = Client::new(ClientConfig { call_timeout: Some(timeout), ..config.clone() })?;
     let (mut before, mut updates) = (None, 0);
     // A rate needs two samples of the commit index, so take one before the first update.

@@ -1,21 +1,57 @@
 //! `why`: the problems of the cluster in plain words, each with advice. The rules that find the problems are in `quorate_api::diagnosis`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::diagnosis::{self, Finding, FindingCode};
 use quorate_api::meaning::Exit;
 use quorate_api::text::plain;
+use quorate_client::{ClientConfig, Endpoint};
 use serde::Serialize;
+use tokio::task::JoinSet;
 
 use crate::args::{Common, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{Output, number};
 use crate::stderr::warn;
-use crate::waiting::{StatusAnswer, ask_all, no_answer, statuses};
+use crate::waiting::{StatusAnswer, ask_all, client_of, lookup_time, no_answer, statuses};
 
 /// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Asks all endpoints for the cluster status, and then the other members that they name.
+///
+/// Failures of those members are left out: their addresses may be of no use outside the cluster's
+/// network. For the same reason, a response is ignored unless it comes from the expected node.
+pub(crate) async fn ask_cluster(config: &ClientConfig, timeout: Duration) -> Vec<StatusAnswer> {
+    let mut answers = ask_all(config, timeout).await;
+    let known = statuses(&answers);
+    let mut unasked = BTreeMap::new();
+    for status in &known {
+        // A member that is not reached may belong to another cluster, which is worth finding out.
+        let failed = status.failed.iter().map(|failed| (failed.id, &failed.api, None));
+        let reached = status.members.iter().map(|member| (member.id, &member.api, status.cluster.clone()));
+        for (id, api, cluster) in failed.chain(reached) {
+            if let Some(endpoint) = api.as_deref().and_then(|api| Endpoint::parse(api).ok())
+                && known.iter().all(|status| status.node != Some(id))
+                && config.endpoints.iter().all(|asked| asked.authority() != endpoint.authority())
+            {
+                unasked.insert(id, (endpoint, cluster));
+            }
+        }
+    }
+    let mut requests = JoinSet::new();
+    for (id, (endpoint, cluster)) in unasked {
+        let Ok(client) = client_of(config, endpoint, timeout) else { continue };
+        requests.spawn(async move {
+            let status = client.cluster().await.ok()?;
+            (status.node == Some(id) && (cluster.is_none() || cluster == status.cluster)).then_some(status)
+        });
+    }
+    answers.extend(requests.join_all().await.into_iter().flatten().map(Ok));
+    answers
+}
 
 /// The result of `quorate why`: the problems of the cluster, and its status.
 #[derive(Serialize)]
@@ -43,14 +79,31 @@ impl Diagnosis {
                 action,
             });
         }
+        // An endpoint that fails is usually explained by a missing member.
+        let is_missing =
+            |code| matches!(code, FindingCode::NoAnswer | FindingCode::NotReached | FindingCode::Rejected);
+        if !findings.iter().any(|finding| is_missing(finding.code)) {
+            findings.extend(answers.iter().filter_map(|answer| answer.as_ref().err()).map(|error| {
+                Finding {
+                    code: FindingCode::EndpointFailed,
+                    node: None,
+                    what: format!("an endpoint gives no status: {error}"),
+                    action:
+                        "repair the access of clients to this node, or remove it from the list of endpoints"
+                            .to_owned(),
+                }
+            }));
+            findings.sort_by_key(|finding| (finding.code, finding.node));
+        }
         Diagnosis { healthy: findings.is_empty(), findings, status: diagnosis::best(&statuses).cloned() }
     }
 }
 
-/// Runs `quorate why`, which lists the problems of the cluster. It asks every endpoint for its status, because a single node may be cut off and know
-/// little about the other nodes.
+/// Runs `quorate why`, which lists the problems of the cluster. It compares what all endpoints and members report, because no single node sees
+/// every problem.
 pub(crate) async fn why(output: &mut Output, common: &Common) -> Result<Exit, Failure> {
-    let answers = ask_all(&common.client()?, common.timeout(TIMEOUT)?).await;
+    let config = common.client()?;
+    let answers = ask_cluster(&config, common.timeout(TIMEOUT + lookup_time(&config))?).await;
     let diagnosis = Diagnosis::new(&answers);
     let Diagnosis { healthy, findings, status } = &diagnosis;
     match output.format {
@@ -66,7 +119,7 @@ pub(crate) async fn why(output: &mut Output, common: &Common) -> Result<Exit, Fa
             }
         }
     }
-    if status.is_some() {
+    if status.is_some() && findings.iter().all(|finding| finding.code != FindingCode::EndpointFailed) {
         answers.iter().filter_map(|answer| answer.as_ref().err()).for_each(|error| warn(&error.to_string()));
     }
     Ok(match findings.first() {

@@ -84,6 +84,9 @@ fn each_pod_starts_the_node_that_its_secret_names() {
     // A node is ready only after it has reached its peers. So the pods must start in parallel and have DNS names before they are ready.
     let service = spec(&objects, "Service", peers);
     assert_eq!(service["publishNotReadyAddresses"].as_bool(), Some(true));
+    for name in [peers, "quorate"] {
+        assert_eq!(text(&spec(&objects, "Service", name)["ipFamilyPolicy"]), "PreferDualStack");
+    }
     assert_eq!(text(&set["podManagementPolicy"]), "Parallel");
 
     let container = named(&pod["containers"], "quorate");
@@ -102,7 +105,7 @@ fn each_pod_starts_the_node_that_its_secret_names() {
 
         assert_eq!([setting("node.id"), setting("tls.certs")], [id.to_string(), secret]);
         let listens = [setting("listen.api"), setting("listen.peer")];
-        assert_eq!(listens, [format!("0.0.0.0:{api}"), format!("0.0.0.0:{peer}")]);
+        assert_eq!(listens, [format!("[::]:{api}"), format!("[::]:{peer}")]);
         let own = format!("{id}={name}.{peers}:{peer}/{name}.{peers}:{api}");
         assert!(setting("cluster.members").split(',').any(|member| member == own), "{own} is no member");
         assert!(Path::new(&setting("node.data_dir")).starts_with(mounted("data")), "the data has no volume");

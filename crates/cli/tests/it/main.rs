@@ -11,6 +11,7 @@ mod documentation;
 mod import;
 mod node;
 mod offline;
+mod operations;
 mod overwrite;
 mod recover;
 mod tls;

@@ -21,7 +21,12 @@ pub(crate) struct Server {
 impl Server {
     /// Starts the node on free ports and waits until it listens.
     pub(crate) fn start(arguments: &[&str]) -> Server {
-        let ports = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
+        Server::start_on("127.0.0.1:0", "127.0.0.1:0", arguments)
+    }
+
+    /// Starts the node on the given addresses and waits until it listens.
+    pub(crate) fn start_on(api: &str, peer: &str, arguments: &[&str]) -> Server {
+        let ports = ["--listen-api", api, "--listen-peer", peer];
         let arguments = [&["server"], arguments, &ports[..]].concat();
         Server::spawn(&mut program(&arguments))
     }

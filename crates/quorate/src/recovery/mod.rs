@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_core::entry::{Entry, HardState, Membership, Payload};
+use quorate_core::membership::MEMBERS_COUNT_MAX;
 use quorate_core::types::{ClusterId, EntryId, NodeId};
 use quorate_log::{Founding, GivenUp, LogError, RealDisk, Wanted, found, owner_of};
 
@@ -36,7 +37,7 @@ pub struct Recovered {
     pub cluster: ClusterId,
     /// The token from which the new cluster's id is computed. Pass it to [`crate::NodeBuilder::cluster`] when you start the node.
     pub token: String,
-    /// The only member of the new cluster. After a recovery it keeps its old id; after a restore from a backup it is node 1.
+    /// The only member of the new cluster. After a recovery it keeps its old id; after a restore see [`restore`].
     pub node: NodeId,
     /// The last entry of the new cluster's log. It holds the new membership; all entries before it come from the old cluster. Zero if `recover` was
     /// called again and an earlier call had already written this log.
@@ -183,10 +184,13 @@ fn founding(
     })
 }
 
-/// The membership of the new cluster: `node` is the only voter. Node ids up to `id_highest` are never assigned again.
+/// The membership of the new cluster: `node` is the only voter. The other members of `before` may join under their old ids, which their
+/// certificates name. That is safe because the cluster id is new. No other id up to `id_highest` is assigned again.
 fn alone(node: NodeId, before: &Membership, id_highest: u64) -> Membership {
     let mut membership = Membership::of_voters([node]);
     membership.id_given = id_highest;
+    let old_ids = before.members().into_iter().chain(before.reserved_ids.iter().copied());
+    membership.reserved_ids = old_ids.filter(|id| *id != node).take(MEMBERS_COUNT_MAX).collect();
     membership.addresses = before
         .addresses
         .iter()

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use quorate_core::entry::Membership;
 use quorate_core::level::Level;
 use quorate_core::types::{EntryId, NodeId};
 use quorate_log::{LogError, RealDisk, SnapshotFile, found_from_backup};
@@ -13,7 +12,8 @@ use super::{
 };
 
 /// Creates a new cluster from the file `backup` ([`Backup`](crate::Backup)), in the new folder `into`. Its only member is
-/// node 1. Start that node with the token in [`Recovered`], and add other members.
+/// `node`, by default the voter with the lowest id in the backup. Start that node with the token in [`Recovered`], and add other members. The
+/// members of the old cluster may join under their old ids, in any order.
 ///
 /// The whole backup is checked while it is copied. `feature_level_max` is [`StateMachine::feature_level_max`] of the binary for
 /// the new cluster.
@@ -22,14 +22,19 @@ use super::{
 /// [`RecoveryError::Backup`] if the backup cannot be used. An error never leaves an incomplete folder `into`.
 ///
 /// [`StateMachine::feature_level_max`]: crate::StateMachine::feature_level_max
-pub fn restore(backup: &Path, into: &Path, feature_level_max: u16) -> Result<Recovered, RecoveryError> {
+pub fn restore(
+    backup: &Path,
+    into: &Path,
+    node: Option<NodeId>,
+    feature_level_max: u16,
+) -> Result<Recovered, RecoveryError> {
     let level_max = Level::supported_with(feature_level_max);
     let opened = RealDisk::folder_of(backup)
         .and_then(|(disk, name)| SnapshotFile::open_backup(&disk, &name, level_max));
     let backup = opened.map_err(RecoveryError::Backup)?;
     let beside = beside(into)?;
     make_room(into, &beside)?;
-    let last = write(backup, &beside);
+    let last = write(backup, node, &beside);
     let (mark, last) = last.inspect_err(|_| {
         // Ignore a failed cleanup: the write error is more useful, and the next call tries the cleanup again.
         let _ = remove_unfinished(&beside);
@@ -47,14 +52,16 @@ pub fn restore(backup: &Path, into: &Path, feature_level_max: u16) -> Result<Rec
 /// Writes the new cluster's data folder from the backup, at the temporary path `beside`.
 fn write(
     backup: SnapshotFile<RealDisk>,
+    node: Option<NodeId>,
     beside: &Path,
 ) -> Result<(quorate_log::GivenUp, EntryId), RecoveryError> {
-    let mark =
-        new_cluster(FIRST_NODE).map_err(|error| system("generate a cluster id for", beside, &error))?;
     let meta = backup.meta();
+    let node = node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
+    let mark = new_cluster(node).map_err(|error| system("generate a cluster id for", beside, &error))?;
     let before = LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
     // Do not copy the addresses from the backup: they belong to the old nodes, which may still run.
-    let membership = alone(FIRST_NODE, &Membership::default(), meta.membership.id_last());
+    let mut membership = alone(node, &meta.membership, meta.membership.id_last());
+    membership.addresses.clear();
     let founding = founding(&mark, &before, membership, beside)?;
     let failed = |source| {
         if matches!(source, LogError::Corrupt { .. }) {
@@ -66,6 +73,3 @@ fn write(
     found_from_backup(backup, &disk, &founding).map_err(failed)?;
     Ok((mark, founding.entry.id))
 }
-
-/// The id of the first node of a cluster that is restored from a backup.
-const FIRST_NODE: NodeId = NodeId::new(1);

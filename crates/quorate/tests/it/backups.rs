@@ -31,7 +31,7 @@ fn save(backup: Backup, path: &Path) -> io::Result<()> {
 /// Starts the only node of a cluster that was made from this backup.
 async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a folder");
-    let new = restore(backup, &dir.path().join("new"), 2).expect("the backup is whole");
+    let new = restore(backup, &dir.path().join("new"), None, 2).expect("the backup is whole");
     // A single node has no competitors, so a short election timeout does no harm.
     let (election_timeout, heartbeat) = (Duration::from_millis(50), Duration::from_millis(10));
     let config = Config { election_timeout, heartbeat, ..Config::default() };

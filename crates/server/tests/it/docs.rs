@@ -63,7 +63,9 @@ fn block(language: &str) -> Vec<String> {
 
 /// Removes values that differ from run to run: log indices, times, addresses, the leader.
 fn mask(value: &mut Value) {
-    const MASKED: [&str; 19] = [
+    const MASKED: [&str; 21] = [
+        "cluster",
+        "checksum",
         "since_ms",
         "index",
         "term",

@@ -345,6 +345,38 @@ async fn an_event_that_a_hook_refuses_does_not_count_as_delivered() {
     cluster.stop().await;
 }
 
+#[tokio::test]
+async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers_or_is_deleted() {
+    let cluster = Cluster::one().await;
+    let metrics =
+        async || String::from_utf8(tell(cluster.address(), get("/metrics")).await.body.to_vec()).unwrap();
+    let set = async |url: &str| {
+        let body = json!({ "url": url }).to_string();
+        assert_eq!(cluster.check(post("/v1/hooks/mail", &body).method("PUT")).await.0, 200);
+    };
+    let ((broken, _refused), (working, _received)) = (receiver(usize::MAX).await, receiver(0).await);
+    set(&broken).await;
+    assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
+    cluster.get_until("/v1/hooks", |_, told| told["hooks"][0]["error"].is_string()).await;
+    let status = cluster.get("/v1/cluster?timeout=30s").await.1;
+    assert_eq!(status["failing_webhooks"], json!([{ "name": "mail", "state": "active", "lag": 1 }]));
+    let page = metrics().await;
+    assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 1\n"), "{page}");
+    assert!(page.contains("quorate_webhook_lag_events{webhook=\"mail\"} 1\n"), "{page}");
+    assert!(!page.contains("quorate_webhook_attempts_total{outcome=\"failed\"} 0\n"), "{page}");
+
+    set(&working).await;
+    cluster.get_until("/v1/hooks", |_, told| told["hooks"][0]["lag"] == 0).await;
+    assert_eq!(cluster.get("/v1/cluster").await.1["failing_webhooks"], Value::Null);
+    let page = metrics().await;
+    assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 0\n"), "{page}");
+    assert!(page.contains("quorate_webhook_attempts_total{outcome=\"delivered\"} 1\n"), "{page}");
+
+    assert_eq!(cluster.check(post("/v1/hooks/mail", "").method("DELETE")).await.0, 200);
+    assert!(!metrics().await.contains("webhook=\"mail\""));
+    cluster.stop().await;
+}
+
 /// Regression test: a batch line above the size limit was accepted if the network chunk that exceeded the limit also completed the line.
 #[tokio::test]
 async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {

@@ -1,0 +1,51 @@
+//! Finds members that have moved. If two nodes both get new addresses, neither can tell the other.
+//! So while a member is unreachable, a node asks the one in `cluster.join` where the members are.
+
+use std::time::Duration;
+
+use quorate::Node;
+use quorate_api::cluster::ClusterStatus;
+use quorate_client::{Client, ClientConfig, Endpoint, RetryPolicy};
+use quorate_machine::Registry;
+use quorate_tls::Tls;
+
+/// Runs until it is cancelled. `seed` is the API address of a member.
+pub(crate) async fn run(node: Node<Registry>, seed: String, tls: Option<Tls>) {
+    let mut last_error = None;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if node.inspect(|status| status.peers.iter().all(|peer| peer.connected)) {
+            continue;
+        }
+        match ask(&node, &seed, tls.as_ref()).await {
+            Ok(status) => {
+                last_error = None;
+                // Only members that answered the seed: its addresses of the others may be outdated too.
+                for member in status.members {
+                    if let Some(address) = member.peer {
+                        node.suggest_address(member.id, address).await;
+                    }
+                }
+            }
+            Err(error) if last_error.as_ref() == Some(&error) => {}
+            Err(error) => {
+                tracing::info!(seed, error, "cannot ask `cluster.join` for the addresses of the members");
+                last_error = Some(error);
+            }
+        }
+    }
+}
+
+async fn ask(node: &Node<Registry>, seed: &str, tls: Option<&Tls>) -> Result<ClusterStatus, String> {
+    let endpoint = Endpoint::parse(seed).map_err(|error| error.to_string())?;
+    let (tls, retry) = (tls.map(Tls::api_client), RetryPolicy::never());
+    let client = Client::new(ClientConfig { tls, retry, ..ClientConfig::new(vec![endpoint]) });
+    let client = client.map_err(|error| error.to_string())?;
+    let status = client.cluster().await.map_err(|error| error.to_string())?;
+    if status.cluster != node.cluster_id().map(|id| id.to_string()) {
+        return Err("it belongs to another cluster".to_owned());
+    }
+    Ok(status)
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

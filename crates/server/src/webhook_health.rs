@@ -1,0 +1,95 @@
+//! The health of the webhooks, for `/metrics` and the cluster status. It comes from the replicated
+//! state, so every node reports it, not only the leader that delivers the events.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use quorate_api::cluster::FailingWebhook;
+use quorate_api::hooks::{HookState, HookStatus};
+
+use crate::app::App;
+use crate::hooks;
+
+/// The webhooks in this node's state. Needs no leader. `None` if the node does not answer within `timeout`.
+pub(crate) async fn read(app: &App, timeout: Duration) -> Option<Vec<HookStatus>> {
+    let read = async {
+        let word = app.feed_word().await;
+        Some(hooks::statuses(app, app.node.read_stale(hooks::progress).await.ok()?.value, word))
+    };
+    tokio::time::timeout(timeout, read).await.ok()?
+}
+
+/// The webhooks that should get events and do not.
+pub(crate) fn failing(webhooks: Vec<HookStatus>) -> Vec<FailingWebhook> {
+    let failing = webhooks.into_iter().filter(is_failing);
+    failing.map(|HookStatus { name, state, lag, .. }| FailingWebhook { name, state, lag }).collect()
+}
+
+fn is_failing(webhook: &HookStatus) -> bool {
+    match webhook.state {
+        HookState::Active => webhook.error.is_some(),
+        HookState::Paused => false,
+        HookState::Restored | HookState::Compacted => true,
+    }
+}
+
+/// The webhook metrics. The gauges are built from a list, so that a deleted webhook leaves no series behind.
+#[derive(Debug, Default)]
+pub(crate) struct WebhookMetrics {
+    webhooks: Mutex<Vec<HookStatus>>,
+    delivered: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl WebhookMetrics {
+    /// Replaces the webhooks that the gauges describe.
+    pub(crate) fn update(&self, webhooks: Vec<HookStatus>) {
+        *self.webhooks.lock().unwrap_or_else(PoisonError::into_inner) = webhooks;
+    }
+
+    /// Counts one attempt to deliver an event.
+    pub(crate) fn count_attempt<E>(&self, result: &Result<(), E>) {
+        let counter = if result.is_ok() { &self.delivered } else { &self.failed };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Collector for WebhookMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        type Read = fn(&HookStatus) -> i64;
+        let gauges: [(&str, &str, Read); 2] = [
+            (
+                "quorate_webhook_failing",
+                "1 while deliveries fail or have stopped without being paused, by webhook",
+                |webhook| is_failing(webhook).into(),
+            ),
+            (
+                "quorate_webhook_lag_events",
+                "events after the position of the webhook, including those that its filter skips, by webhook",
+                |webhook| i64::try_from(webhook.lag).unwrap_or(i64::MAX),
+            ),
+        ];
+        let webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
+        for (name, help, read) in gauges {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for webhook in &*webhooks {
+                let label = [("webhook", webhook.name.as_str())];
+                ConstGauge::new(read(webhook)).encode(family.encode_family(&label)?)?;
+            }
+        }
+        let help = "attempts of this node to deliver an event to a webhook, by outcome";
+        let mut family =
+            encoder.encode_descriptor("quorate_webhook_attempts", help, None, MetricType::Counter)?;
+        for (outcome, count) in [("delivered", &self.delivered), ("failed", &self.failed)] {
+            let counter = ConstCounter::new(count.load(Ordering::Relaxed));
+            counter.encode(family.encode_family(&[("outcome", outcome)])?)?;
+        }
+        Ok(())
+    }
+}

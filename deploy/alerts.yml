@@ -96,3 +96,46 @@ groups:
           summary: "Timers of the state machine fire more than five seconds late."
           cause: "The leader cannot commit entries in time, or the state machine works slowly."
           action: "`quorate why` names slow disks and missing nodes. Otherwise compare the apply times in the dashboard."
+
+      - alert: QuoratePeerDisconnected
+        expr: "quorate_peer_connected == 0"
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node has no connection to another member. If one of them leads, the other gets no entries."
+          cause: "The member is down, the network between the two is cut, or one rejects the other."
+          action: "`quorate why` names the nodes and the reason."
+
+      - alert: QuorateTwoVoters
+        expr: "max by (job) (quorate_voters) == 2"
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has two voters. It stops if either fails or restarts."
+          cause: "A voter was removed and not replaced."
+          action: "Add a third voter with `quorate server --join`."
+
+      - alert: QuorateCertificateExpiresSoon
+        expr: "quorate_certificate_expiry_timestamp_seconds - time() < 14 * 86400"
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of a node or of its CA expires within 14 days."
+          cause: "It was not renewed, or the node cannot load the new files; its log says why."
+          action: "Renew it with `quorate cert node`, or replace the CA as docs/cli.md describes. No restart is needed."
+
+      - alert: QuorateCertificateExpiresNow
+        expr: "quorate_certificate_expiry_timestamp_seconds - time() < 2 * 86400"
+        labels: { severity: critical }
+        annotations:
+          summary: "The certificate of a node or of its CA expires within two days, or has expired. Connections then fail."
+          cause: "It was not renewed, or the node cannot load the new files; its log says why."
+          action: "Renew it now with `quorate cert node`, or replace the CA as docs/cli.md describes."
+
+      - alert: QuorateWebhookFailing
+        expr: "max by (job, webhook) (quorate_webhook_failing) == 1"
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A webhook has received no events for five minutes. It loses events once the feed no longer keeps them."
+          cause: "The receiver is down or returns errors, the cluster was restored, or the next event is no longer kept."
+          action: "`quorate hooks list` shows the state and the error. Repair the receiver, or resume the webhook with `quorate hooks set`."

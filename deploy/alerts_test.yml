@@ -19,6 +19,12 @@ tests:
       - { series: 'quorate_inbox_overloaded_total{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_peer_messages_refused_total{job="a", instance="1"}', values: "0+1x60" }
       - { series: 'quorate_timer_late_ms{job="a", instance="1"}', values: "9000x60" }
+      - { series: 'quorate_peer_connected{job="a", instance="1", peer="2"}', values: "0x60" }
+      - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="node"}', values: "86400x60" }
+      - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="ca"}', values: "864000x60" }
+      - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "1x60" }
+      - { series: 'quorate_webhook_failing{job="a", instance="2", webhook="mail"}', values: "1x60" }
+      - { series: 'quorate_voters{job="b", instance="4"}', values: "2x60" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 40m
@@ -34,6 +40,12 @@ tests:
           - { labels: '{alertname="QuorateOverloaded"}', value: 1 }
           - { labels: '{alertname="QuorateMessagesRefused"}', value: 1 }
           - { labels: '{alertname="QuorateTimersLate"}', value: 1 }
+          - { labels: '{alertname="QuoratePeerDisconnected"}', value: 1 }
+          - { labels: '{alertname="QuorateTwoVoters"}', value: 1 }
+          # The clock of the test starts at 0: the node's certificate has one day left, the CA ten.
+          - { labels: '{alertname="QuorateCertificateExpiresSoon"}', value: 2 }
+          - { labels: '{alertname="QuorateCertificateExpiresNow"}', value: 1 }
+          - { labels: '{alertname="QuorateWebhookFailing"}', value: 1 }
 
   - interval: 1m
     input_series:
@@ -56,6 +68,11 @@ tests:
       - { series: 'quorate_inbox_overloaded_total{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_peer_messages_refused_total{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_timer_late_ms{job="a", instance="1"}', values: "12x60" }
+      # A restart of a peer, a short outage of a receiver, and 15 days left.
+      - { series: 'quorate_peer_connected{job="a", instance="1", peer="2"}', values: "1x4 0x2 1x50" }
+      - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }
+      - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="node"}', values: "1296000x60" }
     promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: [] }
       - { expr: ALERTS, eval_time: 12m, exp_samples: [] }
       - { expr: ALERTS, eval_time: 40m, exp_samples: [] }

@@ -7,6 +7,7 @@ metadata:
   name: quorate-peers
 spec:
   clusterIP: None
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: { app: quorate }
   ports:
@@ -19,6 +20,7 @@ kind: Service
 metadata:
   name: quorate
 spec:
+  ipFamilyPolicy: PreferDualStack
   selector: { app: quorate }
   ports:
     - { name: api, port: 7480 }

@@ -228,14 +228,11 @@ impl LinkError {
                 source.kind() == io::ErrorKind::PermissionDenied && source.raw_os_error().is_none();
             return is_denied || tls_failure(source).is_some_and(|failure| failure.refused);
         }
-        matches!(
-            self,
-            LinkError::Refused(_)
-                | LinkError::RefusedHere { .. }
-                | LinkError::Certificate(_)
-                | LinkError::Handshake(_)
-                | LinkError::ApiPort
-        )
+        if let LinkError::Refused(refusal) | LinkError::RefusedHere { refusal, .. } = self {
+            // A node that waits for its bootstrap has nothing against the caller.
+            return refusal.code != RefusalCode::NoCluster;
+        }
+        matches!(self, LinkError::Certificate(_) | LinkError::Handshake(_) | LinkError::ApiPort)
     }
 }
 

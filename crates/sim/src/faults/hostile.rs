@@ -22,7 +22,7 @@ use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 
 use crate::event::Event;
-use crate::member::Member;
+use crate::member::{Member, Store};
 use crate::rng::Rng;
 use crate::running::MADE_UP_ROUND;
 use crate::scene::Scene;
@@ -47,7 +47,7 @@ pub(crate) fn speak(
                     (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
                 )
             } else {
-                peer_codec::encode(&lie(rng, from, &status))
+                peer_codec::encode(&lie(rng, from, &status, !status.behind && members[to].store() == Store::Sound))
             };
             let at_us = scene.now_us + rng.below(1_000);
             scene.at(at_us, Event::Arrive { from: life, to: *to, kind, body, sent_us: at_us, cluster });
@@ -57,7 +57,7 @@ pub(crate) fn speak(
 }
 
 /// A random forged message for a receiver with the given `status`.
-fn lie(rng: &mut Rng, from: NodeId, status: &Status) -> PeerMessage {
+fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMessage {
     let ticket = Ticket(rng.next_u64());
     let last = status.last;
     let odd = [0, 1, last.index.0, last.index.0 + 1, 1 << 32, 1 << 62];
@@ -75,7 +75,8 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status) -> PeerMessage {
         7 => raft(from, status, status.term.0, answer(MADE_UP_ROUND)),
         8 | 9 => PeerMessage::Forward { proposals: vec![(ticket, internal_command(rng), rng.chance(500))] },
         // Falsely claim that the receiver acknowledged an entry that it lacks. If it believed that, it would assume data loss and stop voting.
-        16 => {
+        // A receiver that is behind cannot check the claim, and Raft has no defence against a lie about who leads.
+        16 if is_whole => {
             let (held, seal) = (EntryId::new(status.term.0 + 1, last.index.0 + 1), rng.next_u64());
             let (commit, round) = (Index(0), 1);
             let claim = Message::Heartbeat { commit, round, asks_promise: false, held, seal, loss: None };

@@ -294,7 +294,8 @@ impl Unary {
         }
         let body = match body {
             Some(name) => plain(fields.remove(name)),
-            None if fields.is_empty() => String::new(),
+            // A message whose fields all have their default values is still a body.
+            None if fields.is_empty() && matches!(method, "GET" | "DELETE") => String::new(),
             None => Value::Object(fields).to_string(),
         };
         let method = Method::from_bytes(method.as_bytes()).map_err(|_| Status::internal("a route"))?;

@@ -103,7 +103,7 @@ function noteLeader(status) {
   }
   const seconds = seen.withoutSince && seen.leader ? (performance.now() - seen.withoutSince) / 1000 : 0;
   if (seconds > 0 || seen.leader !== `${leader.id}:${leader.term}`) {
-    const how = seconds ? `after ${seconds.toFixed(1)} s without a leader` : seen.leader ? "without a pause" : "when this page was opened";
+    const how = seconds ? `after ${seconds.toFixed(1)} s without a leader` : seen.leader ? "faster than this page can measure" : "when this page was opened";
     seen.leaders.unshift([time(Date.now()), `n${leader.id} in term ${leader.term}, ${how}`]);
     seen.leaders.splice(8);
     seen.leader = `${leader.id}:${leader.term}`;

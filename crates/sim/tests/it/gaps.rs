@@ -48,12 +48,6 @@ fn check(bug: Bug, classes: &[Class], rules: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs new faults or seeds: these do not reliably reach the bug (docs/testing.md, Gaps)"]
-fn a_snapshot_offer_that_ends_within_a_long_foreign_log() {
-    check(Bug::OfferJudgedByIndex, &[Class::ForeignLog], &["commit"]);
-}
-
-#[test]
 fn reads_while_a_voter_is_replaced() {
     let rule = "a read waits for a round that a quorum of the members in force answers";
     check(Bug::ReadsIgnoreOldVoters, &[Class::Members], &[rule]);
@@ -74,13 +68,6 @@ fn the_order_of_idempotency_keys_after_a_restore() {
 fn machines_with_more_than_nine_versions() {
     let rule = "an instance begins in the newest version of its machine";
     check(Bug::VersionsOrderedAsText, &[Class::Kill], &[rule]);
-}
-
-#[test]
-#[ignore = "needs new faults or seeds: these do not reliably reach the bug (docs/testing.md, Gaps)"]
-fn the_members_that_a_snapshot_names_after_an_install() {
-    let rule = "a restored state is the state of the whole log";
-    check(Bug::MembersOfSnapshotIgnored, &[Class::Members, Class::ForeignLog], &[rule]);
 }
 
 /// The number of runs that must pass without the planted bug.

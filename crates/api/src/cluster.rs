@@ -80,9 +80,12 @@ pub struct Member {
     /// Whether the disk is full, so that the node accepts no proposals; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// Whether the node started from an outdated copy of its data directory, and therefore does not vote until it has caught up. Absent if false.
+    /// Whether the node is new or has lost data, and therefore neither votes nor counts until it has rejoined. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
+    /// Whether the node has an empty data directory and belongs to no cluster yet. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bootstrapping: bool,
     /// How many entries are damaged on the disk and not yet repaired from other nodes; absent if none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub damaged_entries: u64,

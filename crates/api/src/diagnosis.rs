@@ -14,7 +14,9 @@ use crate::hooks::HookState;
 pub enum FindingCode {
     /// No node answers.
     NoAnswer,
-    /// There is no leader, so writes and reads wait.
+    /// A node has an empty data directory, and waits for the other initial members.
+    Bootstrapping,
+    /// There is no leader, or it has no quorum, so writes and reads wait.
     NoLeader,
     /// The nodes that were asked belong to different clusters.
     DifferentClusters,
@@ -34,8 +36,8 @@ pub enum FindingCode {
     EndpointFailed,
     /// A node has lost data on its disk, and must get the data again from other nodes.
     Damaged,
-    /// A node started from an outdated copy of its data directory, and has not caught up yet.
-    OlderCopy,
+    /// A node is new or has lost data, and does not vote yet.
+    Rejoining,
     /// A node has not applied many committed entries yet.
     Behind,
     /// The disk of a node is slow.
@@ -80,10 +82,16 @@ pub fn best(statuses: &[ClusterStatus]) -> Option<&ClusterStatus> {
 /// belong to several clusters, that is reported, and only the cluster of [`best`] is examined.
 pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     let Some(best) = best(statuses) else { return Vec::new() };
+    if best.members.iter().all(|member| member.bootstrapping) && !best.members.is_empty() {
+        // Without a cluster there are no connections yet, so every other finding would be a symptom.
+        return vec![no_cluster(statuses)];
+    }
     let views: Vec<_> = statuses.iter().filter(|status| status.cluster == best.cluster).collect();
     let running = running_members(best, &views);
     let mut findings: Vec<Finding> = no_leader(best).into_iter().collect();
     findings.extend(different_clusters(statuses));
+    let empty = statuses.iter().flat_map(|status| &status.members).filter(|member| member.bootstrapping);
+    findings.extend(empty.flat_map(bootstrapping));
     findings.extend(running.values().copied().flat_map(of_member));
     findings.extend(diverged(&running, &views));
     findings.extend(broken_links(best, &running, &views));
@@ -311,11 +319,11 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
         ),
         (
             member.behind,
-            FindingCode::OlderCopy,
+            FindingCode::Rejoining,
             format!(
-                "the data directory of node {id} is an older copy: it does not vote until it has caught up with a leader"
+                "node {id} is new or has lost data: it neither votes nor counts until the other voters have committed a new entry without it"
             ),
-            "keep the other nodes running until it has caught up; docs/backups.md explains it",
+            "keep the other nodes running; it rejoins by itself",
         ),
         (
             *lag >= LAG_LEN_MIN,
@@ -341,6 +349,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
     let found = all.into_iter().filter(|(holds, ..)| *holds);
     found
         .map(|(_, code, what, action)| finding(code, Some(*id), what, action))
+        .chain(bootstrapping(member))
         .chain(expiring(member))
         .collect()
 }
@@ -349,7 +358,56 @@ fn finding(code: FindingCode, node: Option<u64>, what: String, action: &str) -> 
     Finding { code, node, what, action: action.to_owned() }
 }
 
+/// What a node without a cluster is waiting for.
+fn bootstrapping(member: &Member) -> Option<Finding> {
+    member.bootstrapping.then(|| {
+        let peers = member.unreachable.iter().map(|peer| format!("; node {}{}: {}", peer.id, place(peer), peer.reason));
+        let what = format!(
+            "node {} has an empty data directory, and waits until an initial member names its cluster or all are up and empty{}",
+            member.id,
+            peers.collect::<String>()
+        );
+        let action = "start all nodes of `cluster.members`, with the same list and the same `cluster.token`";
+        finding(FindingCode::Bootstrapping, Some(member.id), what, action)
+    })
+}
+
+/// The finding if no node that answered belongs to a cluster.
+fn no_cluster(statuses: &[ClusterStatus]) -> Finding {
+    let members = statuses.iter().flat_map(|status| &status.members);
+    let first = members.filter_map(bootstrapping).min_by_key(|finding| finding.node);
+    let first = first.expect("the best status has a member without a cluster");
+    Finding {
+        code: FindingCode::NoLeader,
+        node: None,
+        what: format!("there is no leader: {}", first.what),
+        ..first
+    }
+}
+
+/// The finding if too many voters have lost data. Even a leader commits nothing then.
+fn too_few_with_data(status: &ClusterStatus) -> Option<Finding> {
+    let voters = status.voters?;
+    // A voter with an empty log does not know that it is one.
+    let lost = status.members.iter().filter(|member| member.behind && (member.voter || member.last == 0));
+    let lost: BTreeSet<u64> = lost.map(|member| member.id).collect();
+    let sound = status.members.iter().filter(|member| member.voter && !member.behind).count() as u64;
+    // With two voters, one that has its data is enough.
+    let needed = if voters == 2 { 1 } else { voters / 2 + 1 };
+    (!lost.is_empty() && sound < needed).then(|| {
+        let what = format!(
+            "there is no quorum: {} lost data, and only {sound} of {voters} voters can be reached that have theirs: writes and reads wait until there are {needed}",
+            nodes(&lost)
+        );
+        let action = "start the nodes that do not answer, or start the empty nodes on their old data directories. If a majority of the disks is lost forever, docs/lost-quorum.md says what to do";
+        finding(FindingCode::NoLeader, None, what, action)
+    })
+}
+
 fn no_leader(status: &ClusterStatus) -> Option<Finding> {
+    if let Some(finding) = too_few_with_data(status) {
+        return Some(finding);
+    }
     let lost = status.lost_leader();
     if status.leader.is_some() && lost.is_none() {
         return None;

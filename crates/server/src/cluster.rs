@@ -92,6 +92,7 @@ pub(crate) fn member(app: &App, status: NodeStatus, commit: u64) -> Member {
         removed: status.removed,
         disk_full: status.disk_full,
         behind: status.behind,
+        bootstrapping: status.bootstrapping,
         damaged_entries: status.damaged_entries,
         state_lost: status.state_lost,
         term: status.term,

@@ -714,6 +714,11 @@ mod tests {
             let answer = ask(&mut stub, method, fields.clone()).await.unwrap();
             assert_eq!([&answer["outcome"], &answer["code"]], ["rejected", "unknown_machine"], "{method}");
         }
+        let bare = ask(&mut stub, "Create", json!({ "machine": "none" })).await;
+        assert!(
+            !format!("{bare:?}").contains("EOF"),
+            "a message without body fields is an empty object: {bare:?}"
+        );
         for method in ["Migrate", "PlanMigration", "Get", "List", "Count", "History", "GetMachine"] {
             let status = ask(&mut stub, method, fields.clone()).await.expect_err(method);
             assert_eq!(status.code(), Code::NotFound, "{method}");

@@ -109,6 +109,9 @@ fn check_member(app: &App) -> HealthCheck {
 }
 
 fn check_leader(app: &App) -> HealthCheck {
+    if let Some(detail) = problem(app, &[FindingCode::Bootstrapping]) {
+        return check("leader", false, detail);
+    }
     match app.node.status().leader {
         0 => check("leader", false, "no leader is known"),
         leader => check("leader", true, format!("node {leader} leads")),
@@ -144,7 +147,7 @@ fn check_disk(app: &App) -> HealthCheck {
 
 /// Checks that all damage on the disk is repaired. Until then the state of this node may be old or missing.
 fn check_damage(app: &App) -> HealthCheck {
-    match problem(app, &[FindingCode::Damaged, FindingCode::OlderCopy]) {
+    match problem(app, &[FindingCode::Damaged, FindingCode::Rejoining]) {
         Some(detail) => check("damage", false, detail),
         None => check("damage", true, "there is no damage on the disk"),
     }

@@ -47,7 +47,19 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
         &["damaged 2", "damaged 2"],
         "lost 4 entries",
     );
-    check(&one(json!({"behind": true})), &["older_copy 2"], "older copy");
+    check(&one(json!({"behind": true})), &["rejoining 2"], "neither votes nor counts");
+    let wiped = || json!({"behind": true, "voter": false, "last": 0});
+    check(
+        &[status(Some(1), [well(), wiped(), down()])],
+        &["no_leader null", "not_reached 3", "rejoining 2"],
+        "no quorum: node 2 lost data",
+    );
+    let empty = json!({"bootstrapping": true, "unreachable": [{"id": 3, "reason": "refused"}]});
+    check(
+        &[status(None, [empty, down(), down()])],
+        &["no_leader null"],
+        "all are up and empty; node 3: refused",
+    );
     check(&one(json!({"lag": 9_999})), &[], "");
     check(&one(json!({"lag": 10_000, "divergences": 1})), &["diverged 2", "behind 2"], "state of node 2");
     check(

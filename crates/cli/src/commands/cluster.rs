@@ -137,7 +137,10 @@ pub(crate) fn role(member: &Member) -> String {
         role.push_str(" (disk full)");
     }
     if member.behind {
-        role.push_str(" (older copy, catching up)");
+        role.push_str(" (catching up)");
+    }
+    if member.bootstrapping {
+        role.push_str(" (bootstrapping)");
     }
     match (member.damaged_entries, member.state_lost) {
         (0, false) => {}

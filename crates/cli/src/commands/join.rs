@@ -48,12 +48,19 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
     // The join request uses the node's own certificate as its TLS client certificate.
     let tls = config.certs.as_deref().map(Tls::open).transpose()?.map(|tls| tls.api_client());
     let client = Client::new(ClientConfig { tls, ..ClientConfig::new(vec![Endpoint::parse(&member)?]) })?;
-    // An explicit node id normally means that `cluster add` has already added this node. Then the join request leaves the membership unchanged.
     let named = config
         .dump()
         .into_iter()
         .any(|setting| setting.key == "node.id" && setting.origin != Origin::Default);
     let id = named.then_some(config.node.id);
+    if let Some(MemberAdded { id, cluster }) = existing_member(&client, &told, id).await? {
+        note(&format!(
+            "node {id} of cluster {cluster}, reached at {told}: a member already, so it only gets its data"
+        ));
+        write_note(&note_file, &told).map_err(|error| unwritable(config, &error))?;
+        config.join_as(id, &cluster).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        return Ok(Listeners { peer: Some(listener), api: None });
+    }
     let understood = Level::supported_with(quorate_machine::FEATURE_LEVEL_MAX);
     let peer = told.clone();
     let add = AddMember {
@@ -64,22 +71,15 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
         feature_level_max: Some(understood.machine.into()),
         engine_level_max: Some(understood.engine.into()),
     };
-    let known =
-        if asked_before.as_ref() == Some(&add.peer) { member_at(&client, &add.peer).await? } else { None };
-    let add = AddMember { id: add.id.or(known), ..add };
-    write_note(&note_file, &add.peer).map_err(|error| {
-        let what = format!("cannot write the data directory {}: {error}", config.node.data_dir.display());
-        Failure::new(Exit::Error, what)
-    })?;
+    write_note(&note_file, &add.peer).map_err(|error| unwritable(config, &error))?;
     let added = match client.add_member(&add).await {
         Err(error) if error.fate() == Fate::Unknown => found_added(&client, add, error).await?,
-        Err(error @ ClientError::Refused { .. }) if add.id.is_none() => {
+        Err(error @ ClientError::Refused { .. }) => {
             // The join was refused, so remove the marker file `JOINING` if this run created it.
-            // Otherwise the next run would assume an interrupted join, and adopt the id of an existing member with the same address.
             if asked_before.is_none() {
                 let _ = std::fs::remove_file(&note_file);
             }
-            return Err(refusal(&client, &add.peer, error).await);
+            return Err(error.into());
         }
         told => told?,
     };
@@ -146,15 +146,28 @@ async fn member_at(client: &Client, peer: &str) -> Result<Option<u64>, ClientErr
     Ok(all.find(|(_, known)| known.as_deref() == Some(peer)).map(|(id, _)| id))
 }
 
-/// Builds the failure for a refused join. If a member already has the address `peer`, it adds a hint with the next step.
-async fn refusal(client: &Client, peer: &str, error: ClientError) -> Failure {
-    let failure = Failure::from(error);
-    match member_at(client, peer).await {
-        Ok(Some(id)) => failure.hint(format!(
-            "if `quorate cluster add` has added this node and it has never run, start it with --id {id}; otherwise run `quorate cluster remove {id}` first"
-        )),
-        Ok(None) | Err(_) => failure,
+/// The member that this node is already: it has the address `peer` and, if given, the id `id`, and does not answer. Either `cluster add` or an
+/// interrupted join has added it, or it has lost its disk. This needs no leader, because the cluster may need this node to elect one.
+async fn existing_member(
+    client: &Client,
+    peer: &str,
+    id: Option<u64>,
+) -> Result<Option<MemberAdded>, Failure> {
+    let status = client.cluster().await?;
+    if let Some(running) = status.members.iter().find(|member| member.peer.as_deref() == Some(peer)) {
+        let what = format!("node {} has the address {peer}, and is running", running.id);
+        return Err(Failure::usage(what).hint("give this node another address with --advertise-peer"));
     }
+    let mut silent = status.failed.iter().filter(|member| id.is_none_or(|id| id == member.id));
+    let found = silent.find(|member| member.peer.as_deref() == Some(peer));
+    Ok(found.zip(status.cluster).map(|(member, cluster)| MemberAdded { id: member.id, cluster }))
+}
+
+fn unwritable(config: &ServerConfig, error: &std::io::Error) -> Failure {
+    Failure::new(
+        Exit::Error,
+        format!("cannot write the data directory {}: {error}", config.node.data_dir.display()),
+    )
 }
 
 /// Recovers from a join request whose answer was lost. Polls the cluster for a member with this node's address.

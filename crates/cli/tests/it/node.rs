@@ -205,8 +205,8 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
     let server = Server::start(&["--id", "1", "--data-dir", &data, "--set", members, "--log-level", "error"]);
     let run = server.run(&["--timeout", "4s", "propose", "lifecycle/a", "start"]);
     let words = [
-        "err:waiting: there is no leader, and only 1 of 3 voters can be reached",
-        "err:; node 2 at 127.0.0.1:1 did not answer: ",
+        "err:waiting: there is no leader: node 1 has an empty data directory",
+        "err:; node 2 at 127.0.0.1:1: ",
         "err:; node 3 at",
         "err:gives up after 4s",
         "err:Nothing was changed",
@@ -227,9 +227,8 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
         }
     });
     let words = [
-        "out:1. there is no leader, and only 1 of 3 voters can be reached",
-        "out:docs/lost-quorum.md",
-        "out:3. node 3 at",
+        "out:1. there is no leader: node 1 has an empty data directory",
+        "out:start all nodes of `cluster.members`",
     ];
     server.run(&["why"]).check(6, &words);
 }
@@ -315,22 +314,45 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     }
     let words = ["out:n5", "err:must understand feature level 4", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
-    // A voter that has lost its disk cannot join again under its old id, even at its old address. Known bug Q31.
+    // A new node cannot take the address of a member that runs.
     let status = dev.run(&["cluster", "status", "--output", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status.stdout).expect("JSON");
     let voter = status["members"][0]["peer"].as_str().expect("node 1 has an address");
     let data = dir.path().join("emptied").to_string_lossy().into_owned();
     let again = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", voter];
     let again = [&again[..], &everywhere[..]].concat();
-    quorate(&again).check(3, &["err:node 1 has this address", "err:cluster remove 1"]);
-    quorate(&[&again[..], &["--id", "1"]].concat()).check(3, &["err:node 1 is a member already"]);
-    // Regression test: if a node from `cluster add` is started without `--id`, the hint must suggest `--id`. It used to suggest only a removal.
+    quorate(&again).check(2, &["err:node 1 has the address", "err:is running"]);
+    quorate(&[&again[..], &["--id", "1"]].concat()).check(2, &["err:is running"]);
+    // A node from `cluster add` finds its id by its address.
     let data = dir.path().join("added").to_string_lossy().into_owned();
     let added = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
-    for _ in 0..2 {
-        quorate(&[&added[..], &everywhere[..]].concat())
-            .check(3, &["err:node 5", "err:start it with --id 5"]);
+    server_says(&[&added[..], &everywhere[..]].concat(), "node 5 of cluster");
+}
+
+/// A node that has joined loses its disk, and is started by the same command. With two voters there is no leader to ask.
+#[test]
+fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("dev"));
+    dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
+    let data = dir.path().join("joined").to_string_lossy().into_owned();
+    let join = ["server", "--join", &dev.endpoints, "--data-dir", &data, "--listen-api", "127.0.0.1:0"];
+    let (first, told) =
+        server_says(&[&join[..], &["--listen-peer", "127.0.0.1:0"]].concat(), "clients http://");
+    let peer = told.last().and_then(|line| line.rsplit(' ').next()).expect("it says where peers reach it");
+    let begin = Instant::now();
+    while dev.run(&["cluster", "status", "-o", "json"]).json()["voters"] != 2 {
+        assert!(begin.elapsed() < BOUND, "the node does not become a voter");
     }
+    // Each of these commits needs node 2, so afterwards the change of voters is complete.
+    for event in ["start", "stop"] {
+        dev.run(&["propose", "lifecycle/a", event]).check(0, &[]);
+    }
+    drop(first);
+    std::fs::remove_dir_all(&data).expect("the folder is free");
+    let (_second, told) = server_says(&[&join[..], &["--listen-peer", peer]].concat(), "clients http://");
+    assert!(told.iter().any(|line| line.contains("node 2 of cluster")), "{told:#?}");
+    dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);
 }
 
 /// A process that is killed at the end of its test.

@@ -47,7 +47,12 @@ pub(crate) fn speak(
                     (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
                 )
             } else {
-                peer_codec::encode(&lie(rng, from, &status, !status.behind && members[to].store() == Store::Sound))
+                peer_codec::encode(&lie(
+                    rng,
+                    from,
+                    &status,
+                    !status.behind && members[to].store() == Store::Sound,
+                ))
             };
             let at_us = scene.now_us + rng.below(1_000);
             scene.at(at_us, Event::Arrive { from: life, to: *to, kind, body, sent_us: at_us, cluster });

@@ -16,7 +16,7 @@
 //! None of these reasons depends on which nodes are voters, so they also hold in a joint membership.
 
 use crate::entry::Entry;
-use crate::message::Message;
+use crate::message::{Ground, Message};
 use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
@@ -80,6 +80,9 @@ impl Raft {
         } else if !self.may_campaign() {
             // The new entries contain a membership in which this node is not a voter.
             self.become_follower(None, "it is no voter any more");
+        } else if self.withholds_vote(self.hard_state.term.next(), Ground::Silence) {
+            // A leadership transfer released this node from its lease promise for one term only.
+            self.become_follower(None, "its lease promise holds for the next term");
         } else {
             self.pre_campaign();
         }

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_api::diagnosis::FindingCode;
+use quorate_api::cluster::MemberFailed;
 use quorate_api::meaning::Exit;
 use quorate_client::{Client, ClientError, Endpoint};
 use serde::Serialize;
@@ -73,11 +73,13 @@ pub(crate) async fn zip(
         collected.files.extend(node.files);
         collected.missing.extend(node.missing);
     }
-    let silent = diagnosis.findings.into_iter().filter(|finding| {
-        matches!(finding.code, FindingCode::NotReached | FindingCode::Rejected)
-            && finding.node.is_none_or(|id| !members.contains_key(&id))
-    });
-    collected.missing.extend(silent.map(|finding| finding.what));
+    let failed = answers.iter().flatten().flat_map(|status| &status.failed);
+    let silent: BTreeMap<_, _> =
+        failed.filter(|failed| !members.contains_key(&failed.id)).map(|failed| (failed.id, failed)).collect();
+    collected.missing.extend(silent.into_values().map(|MemberFailed { id, peer, reason, .. }| {
+        let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
+        format!("node {id}{place} did not answer: {reason}")
+    }));
     collected.missing.sort();
     collected.missing.iter().for_each(|missing| warn(missing));
     if !collected.missing.is_empty() {

@@ -97,8 +97,12 @@ fn damage_is_named(data: &str) {
     flip("LOG", 30);
     flip("PEERS", 30);
     std::fs::remove_file(format!("{data}/NODE")).expect("the file is there");
-    let words =
-        ["out:NODE:0 DAMAGED", "out:PEERS:0 DAMAGED", "out:LOG:0 DAMAGED", "err:quorate cluster remove"];
+    let words = [
+        "out:NODE:0 DAMAGED",
+        "out:PEERS:0 DAMAGED",
+        "out:LOG:0 DAMAGED",
+        "err:start the node with an empty one",
+    ];
     quorate(&["log", "inspect", data]).check(1, &words);
 }
 

@@ -17,7 +17,7 @@ const LEASE_MS: u64 = 79;
 const DRIFT: u64 = 25;
 
 fn config(node: u64, leases: bool) -> Config {
-    let config = small_config(node);
+    let config = Config { donation: true, ..small_config(node) };
     if leases { config.with_lease(PROMISE_MS * 1_000, DRIFT) } else { config }
 }
 
@@ -319,4 +319,20 @@ fn a_read_by_the_lease_gets_the_present_time() {
     raft.step(Input::ReadIndex { ticket: 1 });
     let ready = raft.ready();
     assert_eq!((ready.leased.len(), Some(ready.read_ms)), (1, raft.next_entry_ms()));
+}
+
+/// A successor that is given entries stands again in a later term, for which the transfer has not released it from its promise. (Found by the
+/// simulator with seed 1798283000001032.)
+#[test]
+fn a_successor_that_is_given_entries_keeps_its_promise() {
+    let mut cluster = led_by_one();
+    let prev = cluster.raft(2).last();
+    cluster.ask(1, 2, 1, Message::TimeoutNow { round: 99 });
+    assert_eq!(cluster.raft(2).role(), Role::Candidate);
+    cluster.cut(2);
+    cluster.propose(1, b"a");
+    let entries = cluster.raft(1).entries(prev.index.next(), prev.index.next(), usize::MAX).unwrap();
+    cluster.heal();
+    cluster.ask(1, 2, 2, Message::Donation { prev, entries });
+    assert_eq!((cluster.raft(2).last(), cluster.raft(2).role()), (cluster.raft(1).last(), Role::Follower));
 }

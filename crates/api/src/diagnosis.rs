@@ -98,6 +98,10 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(clocks_off(best));
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(two_voters(best));
+    if too_few_with_data(best).is_some() {
+        // Without a quorum nobody catches up, so the advice to wait would be wrong.
+        findings.retain(|finding| !matches!(finding.code, FindingCode::Rejoining | FindingCode::Behind));
+    }
     findings.sort_by_key(|finding| (finding.code, finding.node));
     findings
 }
@@ -399,7 +403,7 @@ fn too_few_with_data(status: &ClusterStatus) -> Option<Finding> {
             "there is no quorum: {} lost data, and only {sound} of {voters} voters can be reached that have theirs: writes and reads wait until there are {needed}",
             nodes(&lost)
         );
-        let action = "start the nodes that do not answer, or start the empty nodes on their old data directories. If a majority of the disks is lost forever, docs/lost-quorum.md says what to do";
+        let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is lost forever, docs/lost-quorum.md says what to do";
         finding(FindingCode::NoLeader, None, what, action)
     })
 }

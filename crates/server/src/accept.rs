@@ -1,6 +1,5 @@
 //! The accept loop, the limits of a connection, and the closing of connections when the server stops. HTTP/1.1 and HTTP/2 share one port.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::app::App;
 use crate::connection::{Access, Condition, Connection};
 use crate::connection_limit::{ConnectionLimit, Occupant};
-use crate::quota::ClientId;
+use crate::quota::{ClientId, Quota};
 use crate::task::boxed;
 use crate::{admission, grpc};
 
@@ -35,7 +34,10 @@ pub(crate) async fn accept(
 ) {
     let limit = ConnectionLimit::new(max_connections);
     let refusals = Arc::new(Semaphore::new(REFUSALS_LEN_MAX));
-    let settings = Arc::new(protocol(&app));
+    let settings = Arc::new(Shared {
+        protocol: protocol(&app),
+        unauthenticated: Quota::new(2 * UNAUTHENTICATED_BYTES_MAX),
+    });
     for number in 0.. {
         let (stream, address) = tokio::select! {
             () = app.stopping.cancelled() => return,
@@ -78,6 +80,13 @@ pub(crate) async fn accept(
     }
 }
 
+/// What all connections of a listener share.
+struct Shared {
+    protocol: auto::Builder<TokioExecutor>,
+    /// The memory for concurrent requests on connections that have not authenticated. As one client, they get half of its capacity.
+    unauthenticated: Arc<Quota>,
+}
+
 fn protocol(app: &App) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
@@ -97,13 +106,7 @@ fn protocol(app: &App) -> auto::Builder<TokioExecutor> {
 }
 
 /// The life of one accepted connection.
-async fn run(
-    stream: TcpStream,
-    tls: Option<Tls>,
-    app: &App,
-    protocol: &auto::Builder<TokioExecutor>,
-    occupant: &Occupant,
-) {
+async fn run(stream: TcpStream, tls: Option<Tls>, app: &App, shared: &Shared, occupant: &Occupant) {
     let Some((stream, access)) = encrypt(stream, tls.as_ref(), app).await else { return };
     let state = Arc::new(Connection::new(Arc::clone(&app.budget), access.clone()));
     if let Access::ByCertificate(Some(shown)) = &access {
@@ -115,7 +118,7 @@ async fn run(
     let _ = occupant.connection.set(Arc::clone(&state));
     let _counted = Counted::new(app);
     tokio::select! {
-        () = serve(stream, state, occupant.source.clone(), app, protocol) => {}
+        () = serve(stream, state, occupant, app, shared) => {}
         () = until_refused(tls, access) => {}
     }
 }
@@ -175,31 +178,33 @@ async fn until_refused(tls: Option<Tls>, access: Access) {
 }
 
 /// Serves one connection until it is closed.
-async fn serve(
-    stream: Stream,
-    state: Arc<Connection>,
-    source: ClientId,
-    app: &App,
-    protocol: &auto::Builder<TokioExecutor>,
-) {
+async fn serve(stream: Stream, state: Arc<Connection>, occupant: &Occupant, app: &App, shared: &Shared) {
     let service = {
         let state = Arc::clone(&state);
         let app = app.clone();
         service_fn(move |request: hyper::Request<Incoming>| {
             // Without TLS there are no credentials, so a complete request is all that tells a client from a silent socket.
             if matches!(state.access, Access::Open) {
-                state.identify(source.clone());
+                state.identify(occupant.source.clone());
             }
             let (app, state, request) = (app.clone(), Arc::clone(&state), request.map(Body::new));
+            let arrival =
+                state.on_arrival(&shared.unauthenticated, || STREAM_BYTES + admission::head_bytes(&request));
+            let admitted =
+                arrival.map(|counted| (counted, request)).inspect_err(|_| occupant.evicted.cancel());
             async move {
-                Ok::<_, Infallible>(match grpc::is_grpc(request.headers()) {
+                // Without an answer the stream is reset, and the connection is about to be closed.
+                let Ok((_counted, request)) = admitted else {
+                    return Err(io::Error::from(io::ErrorKind::ConnectionAborted));
+                };
+                Ok(match grpc::is_grpc(request.headers()) {
                     true => Box::pin(grpc::answer(app, state, request)).await,
                     false => admission::answer(&app, &state, request).await,
                 })
             }
         })
     };
-    let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service));
+    let mut connection = pin!(shared.protocol.serve_connection(TokioIo::new(stream), service));
     // Use a child cancellation token: polling the parent token at each wake-up would take a lock that all connections share.
     let mut stopped = pin!(app.stopping.child_token().cancelled_owned());
     // Check periodically whether to close the connection: it is idle, or the client does not read its answer.
@@ -269,6 +274,10 @@ const NEEDS_TLS: &str = concat!(
 );
 /// The largest head of a request, in bytes.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
+/// The memory for the concurrent requests of all connections that have not authenticated, in bytes.
+const UNAUTHENTICATED_BYTES_MAX: usize = 32 << 20;
+/// The estimated memory of an HTTP/2 stream and its task, without the head, in bytes.
+const STREAM_BYTES: usize = 24 << 10;
 /// The HTTP/2 receive window of a connection: the request bytes that it can buffer before a handler reads them and charges them to the budget.
 const CONNECTION_WINDOW_BYTES: u32 = 256 << 10;
 /// The HTTP/2 receive window of a stream. It is smaller than that of the connection, so that one blocked batch does not block the other streams.

@@ -156,7 +156,7 @@ fn deliberate(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// Estimates the bytes of memory for the path, query and headers of a request. Each header counts 64 extra bytes, for the overhead of the HTTP library.
-fn head_bytes(request: &Request) -> usize {
+pub(crate) fn head_bytes(request: &Request) -> usize {
     let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 64);
     request.uri().path().len() + request.uri().query().map_or(0, str::len) + headers.sum::<usize>()
 }

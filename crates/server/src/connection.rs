@@ -47,7 +47,29 @@ struct State {
     open: BTreeMap<u64, Option<Unread>>,
     /// The time at which the last request on the connection ended.
     idle_since: Instant,
+    /// The requests in progress that arrived before the client had authenticated.
+    unauthenticated: usize,
+    /// The memory of these requests, except for the first.
+    unauthenticated_bytes: Option<Permit>,
 }
+
+/// A request that arrived before its connection had authenticated. It counts until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Unauthenticated(Arc<Connection>);
+
+impl Drop for Unauthenticated {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.unauthenticated -= 1;
+        if state.unauthenticated == 0 {
+            state.unauthenticated_bytes = None;
+        }
+    }
+}
+
+/// The connection has more concurrent requests than a client without credentials may have.
+#[derive(Debug)]
+pub(crate) struct Flood;
 
 /// Response data that waits for the client.
 #[derive(Copy, Clone, Debug)]
@@ -93,13 +115,41 @@ impl Connection {
             next: 0,
             open: BTreeMap::new(),
             idle_since: Instant::now(),
+            unauthenticated: 0,
+            unauthenticated_bytes: None,
         };
         Connection { budget, access, state: Mutex::new(state) }
     }
 
     /// Records who uses this connection. The connection and its further memory count against that client's share.
     pub(crate) fn identify(&self, client: ClientId) {
-        self.state().client = client;
+        let mut state = self.state();
+        (state.client, state.unauthenticated_bytes) = (client, None);
+    }
+
+    /// Charges a new request of `bytes` to `quota` if the client has not authenticated yet. One request at a time is free.
+    ///
+    /// Call this before the request gets a task. An HTTP/2 client can open hundreds of streams with a few bytes each, and header compression
+    /// expands them. They would pile up faster than their tasks could refuse them.
+    pub(crate) fn on_arrival(
+        self: &Arc<Self>,
+        quota: &Arc<Quota>,
+        bytes: impl FnOnce() -> usize,
+    ) -> Result<Option<Unauthenticated>, Flood> {
+        let mut state = self.state();
+        if state.client != ClientId::Anonymous {
+            return Ok(None);
+        }
+        if state.unauthenticated > 0
+            && !state
+                .unauthenticated_bytes
+                .get_or_insert_with(|| quota.permit(ClientId::Anonymous))
+                .grow(bytes(), 0)
+        {
+            return Err(Flood);
+        }
+        state.unauthenticated += 1;
+        Ok(Some(Unauthenticated(Arc::clone(self))))
     }
 
     pub(crate) fn client(&self) -> ClientId {

@@ -51,7 +51,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     let wiped = || json!({"behind": true, "voter": false, "last": 0});
     check(
         &[status(Some(1), [well(), wiped(), down()])],
-        &["no_leader null", "not_reached 3", "rejoining 2"],
+        &["no_leader null", "not_reached 3"],
         "no quorum: node 2 lost data",
     );
     let empty = json!({"bootstrapping": true, "unreachable": [{"id": 3, "reason": "refused"}]});

@@ -131,6 +131,8 @@ pub(crate) fn role(member: &Member) -> String {
     let mut role = match (member.removed, member.voter) {
         (true, _) => "removed".to_owned(),
         (false, true) => member.role.clone(),
+        // A node with an empty log does not know whether it is a voter.
+        (false, false) if member.last == 0 => member.role.clone(),
         (false, false) => format!("{} (learner)", member.role),
     };
     if member.disk_full {

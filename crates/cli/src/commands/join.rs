@@ -11,10 +11,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate::{Level, bind_listener};
-use quorate_api::cluster::{AddMember, MemberAdded};
+use quorate_api::cluster::{AddMember, ClusterStatus, MemberAdded};
 use quorate_api::meaning::Exit;
 use quorate_api::problem::Fate;
-use quorate_client::{Client, ClientConfig, ClientError, Endpoint};
+use quorate_client::{Client, ClientConfig, ClientError, Endpoint, FailureKind};
 use quorate_server::{Listeners, Origin, ServerConfig};
 use quorate_tls::Tls;
 
@@ -153,7 +153,7 @@ async fn existing_member(
     peer: &str,
     id: Option<u64>,
 ) -> Result<Option<MemberAdded>, Failure> {
-    let status = client.cluster().await?;
+    let status = status_when_up(client).await?;
     if let Some(running) = status.members.iter().find(|member| member.peer.as_deref() == Some(peer)) {
         let what = format!("node {} has the address {peer}, and is running", running.id);
         return Err(Failure::usage(what).hint("give this node another address with --advertise-peer"));
@@ -161,6 +161,28 @@ async fn existing_member(
     let mut silent = status.failed.iter().filter(|member| id.is_none_or(|id| id == member.id));
     let found = silent.find(|member| member.peer.as_deref() == Some(peer));
     Ok(found.zip(status.cluster).map(|(member, cluster)| MemberAdded { id: member.id, cluster }))
+}
+
+/// The status of the cluster. Waits while the member in `--join` is down, because nodes may start in any order.
+async fn status_when_up(client: &Client) -> Result<ClusterStatus, ClientError> {
+    // Other failures, such as a rejected certificate, do not pass by waiting.
+    let is_down = |error: &ClientError| {
+        let is_silent =
+            |kind: &FailureKind| matches!(kind, FailureKind::NoListener | FailureKind::TimedOut(_));
+        matches!(error, ClientError::NotAccepted { failures, .. } if failures.iter().all(|failure| is_silent(&failure.kind)))
+    };
+    let mut is_told = false;
+    loop {
+        match client.cluster().await {
+            Err(error) if is_down(&error) => {
+                if !std::mem::replace(&mut is_told, true) {
+                    note(&format!("waiting for the member in --join: {error}"));
+                }
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            status => return status,
+        }
+    }
 }
 
 fn unwritable(config: &ServerConfig, error: &std::io::Error) -> Failure {

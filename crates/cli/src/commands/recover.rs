@@ -104,7 +104,8 @@ pub(crate) fn show_cluster(
     note(&format!(
         "start it, then add other members, each with an empty data directory:\n  \
          quorate server --config {}\n  quorate server --join HOST:PORT --data-dir EMPTY-DIRECTORY\n\
-         if the cluster uses certificates, also add --certs FOLDER to each command\n{remark}",
+         if the cluster uses certificates, also add --certs FOLDER to each command\n\
+         keep a copy of the settings outside the data directory: the node needs them again if it loses its disk\n{remark}",
         settings.display()
     ));
     Ok(Exit::Ok)

@@ -29,7 +29,10 @@ pub(crate) async fn server(common: &Common, arguments: &ServerArgs) -> Result<Ex
     if arguments.attached {
         std::thread::spawn(|| read_stdin(stop_all));
     }
-    let listeners = join(&mut config).await?;
+    let listeners = tokio::select! {
+        joined = join(&mut config) => joined?,
+        () = signals.stop() => return Ok(Exit::Ok),
+    };
     let scheme = if config.certs.is_some() { "https" } else { "http" };
     let running = Server::start_on(config, listeners).await.map_err(|error| start_failure(&error))?;
     if !arguments.attached {

@@ -359,6 +359,17 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
     dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);
 }
 
+#[test]
+fn a_server_waits_for_the_member_that_it_is_to_join() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().to_string_lossy().into_owned();
+    let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
+    let join = ["server", "--join", "127.0.0.1:1", "--data-dir", &data];
+    let (mut server, _) = server_says(&[&join[..], &listens].concat(), "waiting for the member in --join");
+    assert!(Command::new("kill").arg(server.0.id().to_string()).status().expect("kill runs").success());
+    assert_eq!(server.0.wait().expect("it ends").code(), Some(0));
+}
+
 /// A process that is killed at the end of its test.
 struct Killed(Child);
 

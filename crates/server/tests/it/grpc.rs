@@ -50,6 +50,25 @@ async fn probes_need_no_credentials_and_accept_only_small_requests() {
     client.open("GET", "/livez", "text/plain", vec![0; 8 << 10]).ends_with("too_large", "a large body").await;
 }
 
+/// Regression test: 2,500 connections with 250 streams each made a node hold gigabytes, without any credentials.
+#[tokio::test]
+async fn strangers_that_open_too_many_streams_lose_their_connections() {
+    let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
+    let (mut strangers, mut calls) = (Vec::new(), JoinSet::new());
+    for _ in 0..8 {
+        let stranger = secure.connect(None).await;
+        for _ in 0..200 {
+            let mut call = stranger.open("POST", HEALTH, GRPC, prefix(100));
+            calls.spawn(async move { call.status().await });
+        }
+        strangers.push(stranger);
+    }
+    // `status` panics if the connection is closed before the response.
+    assert!(bounded(calls.join_next()).await.unwrap().is_err());
+    let probe = secure.connect(None).await.call(HEALTH, &[]).read().await;
+    assert!(probe.contains(r#""grpc-status": "0""#), "{probe}");
+}
+
 #[tokio::test]
 async fn incomplete_messages_count_against_the_memory_budget() {
     for path in [METHODS[0], METHODS[3]] {

@@ -60,8 +60,9 @@ fn compaction_next_to_repaired_entries() {
 
 #[test]
 fn the_order_of_idempotency_keys_after_a_restore() {
-    let rule = "a restored state is the state of the whole log";
-    check(Bug::KeysRestoredInOtherOrder, &[Class::Kill], &[rule]);
+    // The wrong order shows in the state, or in the next snapshot, whose keys are then out of order.
+    let rules = ["a restored state is the state of the whole log", "a key is listed twice or out of order"];
+    check(Bug::KeysRestoredInOtherOrder, &[Class::Kill], &rules);
 }
 
 #[test]

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 
 use quorate_api::meaning::Exit;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::dev::{DEFAULT_LEVEL, LOG_LEVEL, is_taken};
+use crate::dev::{ASK_EVERY, DEFAULT_LEVEL, LOG_LEVEL, is_taken};
 use crate::failure::Failure;
 
 /// The state of a node's process in the `quorate dev` cluster.
@@ -107,6 +107,21 @@ struct Running {
     pid: Pid,
 }
 
+/// Sends SIGSTOP to a child, and waits until it has stopped or exited.
+///
+/// If this program is killed, the system wakes its stopped children, so that they can exit (POSIX, `_exit`, orphaned process groups). It does not wake
+/// a child that stops later, which would then keep its data folder locked.
+async fn pause(pid: Pid) -> std::io::Result<()> {
+    kill_process(pid, Signal::STOP)?;
+    // `NOWAIT` leaves the exit status for `Child::wait`.
+    let options =
+        WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    while waitid(WaitId::Pid(pid), options)?.is_none() {
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+    Ok(())
+}
+
 impl Keeper {
     async fn keep(mut self, mut orders: mpsc::Receiver<(Order, oneshot::Sender<Result<(), String>>)>) {
         loop {
@@ -139,7 +154,7 @@ impl Keeper {
         let state = match order {
             Order::Start => return Err(format!("node {} runs already", self.id)),
             Order::Pause => {
-                kill_process(running.pid, Signal::STOP).map_err(|error| failed(error.into()))?;
+                pause(running.pid).await.map_err(failed)?;
                 State::Paused { pid }
             }
             Order::Resume => {

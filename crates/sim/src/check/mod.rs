@@ -364,6 +364,13 @@ impl Checks {
             Message::VoteRequest { .. } => {
                 self.elections.on_vote(envelope.from, envelope.term, envelope.from)
             }
+            // An undetected older copy may vote again (docs/backups.md). A vote for the node that has already won the term elects nobody.
+            Message::VoteResponse { granted: true, .. }
+                if self.logs.was_restored(envelope.from)
+                    && self.elections.has_won(envelope.to, envelope.term) =>
+            {
+                Ok(())
+            }
             Message::VoteResponse { granted: true, .. } => {
                 self.elections.on_vote(envelope.from, envelope.term, envelope.to)
             }

@@ -35,7 +35,7 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<bool> {
     }
     let well = cargo(
         root,
-        &["test", "--package", "quorate-core", "--test", "it", "golden", "--", "--nocapture"],
+        &["test", "--package", "quorate-raft", "--test", "it", "golden", "--", "--nocapture"],
         &environment,
     )?;
     if update {

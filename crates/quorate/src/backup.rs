@@ -7,11 +7,11 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::types::{EntryId, Index};
-use quorate_log::{LogError, RealDisk, SnapshotFile, SnapshotOptions};
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
 use quorate_replica::state_machine::StateMachine;
+use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::mail::{Mail, ReadMail, read_answer};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_core::config::{LeaseConfig, PRIORITY_MAX};
+use quorate_raft::config::{LeaseConfig, PRIORITY_MAX};
 use quorate_transport::{WIRE_VERSION_MAX, WIRE_VERSION_MIN};
 
 /// The settings of a node. The defaults suit nodes in one data centre; all limits are for one node.

@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_core::entry::Membership;
-use quorate_core::membership::{ADDRESS_BYTES_MAX, MEMBERS_COUNT_MAX};
-use quorate_core::types::NodeId;
+use quorate_raft::entry::Membership;
+use quorate_raft::membership::{ADDRESS_BYTES_MAX, MEMBERS_COUNT_MAX};
+use quorate_raft::types::NodeId;
 use tokio::sync::watch;
 
 /// The address book in which this node looks up its peers.
@@ -185,8 +185,8 @@ const MOVE_DELAY: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::entry::Membership;
-    use quorate_core::types::NodeId;
+    use quorate_raft::entry::Membership;
+    use quorate_raft::types::NodeId;
 
     use super::Directory;
 

@@ -4,8 +4,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use quorate_core::types::EntryId;
-use quorate_log::error::LogError;
+use quorate_raft::types::EntryId;
+use quorate_wal::error::LogError;
 
 /// Why a node does not start. Nothing was changed on the disk, unless the variant says so.
 #[derive(Debug, thiserror::Error)]

@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::types::{NodeId, StartId};
-use quorate_log::{Identity, LogError, PeerClaim, RealDisk};
+use quorate_raft::types::{NodeId, StartId};
 use quorate_transport::{Opener, PeerFault, Shown};
+use quorate_wal::{Identity, LogError, PeerClaim, RealDisk};
 
 use crate::error::StartError;
 use crate::peers::KnownMembers;

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::cluster::{ClusterOutcome, ClusterRequest};
 use quorate_replica::effect::Answered;
 use quorate_replica::error::ReadError;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_core::types::EntryId;
+use quorate_raft::types::EntryId;
 use quorate_replica::status::Histogram;
 
 use crate::status::Published;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus_client::registry::Registry;
-use quorate_core::types::{ClusterId, EntryId};
+use quorate_raft::types::{ClusterId, EntryId};
 use quorate_replica::effect::Answered;
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::explain::Step;

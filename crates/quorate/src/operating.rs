@@ -1,10 +1,10 @@
 //! The interface for operators: transfer of the leadership and changes of the members. Every node accepts these
 //! calls.
 
-use quorate_core::level::Level;
-use quorate_core::membership::{Change, ClusterRefusal};
-use quorate_core::status::Role;
-use quorate_core::types::NodeId;
+use quorate_raft::level::Level;
+use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::status::Role;
+use quorate_raft::types::NodeId;
 use quorate_replica::cluster::{ClusterError, ClusterOutcome, ClusterRequest};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;

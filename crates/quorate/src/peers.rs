@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use quorate_core::entry::Membership;
-use quorate_core::types::NodeId;
+use quorate_raft::entry::Membership;
+use quorate_raft::types::NodeId;
 use quorate_replica::peer_codec;
 use quorate_replica::peer_message::PeerMessage;
 use quorate_transport::{Frame, Lane, Link, LinkStatus, SendError};

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorate_core::entry::Membership;
-use quorate_core::quorum;
-use quorate_core::ready::Fact;
-use quorate_core::types::NodeId;
+use quorate_raft::entry::Membership;
+use quorate_raft::quorum;
+use quorate_raft::ready::Fact;
+use quorate_raft::types::NodeId;
 use quorate_replica::cluster::ClusterOutcome;
 use quorate_replica::divergence::Difference;
 use quorate_replica::effect::{Answered, Effect};
@@ -534,7 +534,7 @@ impl Loop {
         }
     }
 
-    fn peer_status(&self, peer: NodeId, raft: &quorate_core::status::Status) -> PeerStatus {
+    fn peer_status(&self, peer: NodeId, raft: &quorate_raft::status::Status) -> PeerStatus {
         let progress = raft.peers.iter().find(|progress| progress.node == peer);
         let link = self.peers.status(peer);
         let matched = progress.map_or(0, |progress| progress.matched.0);

@@ -3,11 +3,11 @@
 //! writing a large snapshot takes minutes, and a transfer must not wait that long.
 
 use bytes::Bytes;
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::types::{EntryId, NodeId};
-use quorate_log::{Incoming, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter, incoming};
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::input::{Input, Piece};
 use quorate_replica::state_machine::Snapshot;
+use quorate_wal::{Incoming, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter, incoming};
 use tokio::sync::mpsc;
 
 use crate::error::{NodeError, failed};
@@ -67,7 +67,7 @@ impl SnapshotWorker {
         &self,
         meta: SnapshotMeta,
         write: Snapshot,
-    ) -> Result<quorate_core::snapshot::SnapshotName, Unwritten> {
+    ) -> Result<quorate_raft::snapshot::SnapshotName, Unwritten> {
         let mut writer = SnapshotWriter::begin(self.disk.clone(), self.options, meta)?;
         // The error comes from the disk or from the state machine. Either way there is no snapshot, and the log is
         // unchanged.

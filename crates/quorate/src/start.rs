@@ -6,17 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_core::bootstrap::{Bootstrap, BootstrapConfig};
-use quorate_core::config::Config as RaftConfig;
-use quorate_core::entry::HardState;
-use quorate_core::level::Level;
-use quorate_core::raft::Raft;
-use quorate_core::snapshot::SnapshotName;
-use quorate_core::stored::Stored;
-use quorate_core::types::{ClusterId, GroupId, NODE_ID_MAX, NodeId};
-use quorate_log::{
-    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, RealDisk, SnapshotFile, SnapshotOptions, Wanted,
-};
+use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig};
+use quorate_raft::config::Config as RaftConfig;
+use quorate_raft::entry::HardState;
+use quorate_raft::level::Level;
+use quorate_raft::raft::Raft;
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{ClusterId, GroupId, NODE_ID_MAX, NodeId};
 use quorate_replica::applier::Applier;
 use quorate_replica::command_codec::ENVELOPE_BYTES_MAX;
 use quorate_replica::config::ReplicaConfig;
@@ -28,6 +25,9 @@ use quorate_replica::state_machine::StateMachine;
 use quorate_replica::status::Histogram;
 use quorate_transport::{
     Endpoint, Inbound, Lane, Link, LinkEvent, Listener, Opener, SharedBootstrap, Shown, TransportConfig,
+};
+use quorate_wal::{
+    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, RealDisk, SnapshotFile, SnapshotOptions, Wanted,
 };
 use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
@@ -777,7 +777,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::types::NodeId;
+    use quorate_raft::types::NodeId;
 
     /// Peers store both values. They would refuse a node if a newer version of Quorate computed other values.
     #[test]

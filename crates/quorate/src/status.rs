@@ -1,8 +1,8 @@
 //! The status of a node: plain data for `/v1/cluster`, the metrics and the command line, and its encoding for peers.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_core::status::{Role, Status};
-use quorate_core::types::NodeId;
+use quorate_raft::status::{Role, Status};
+use quorate_raft::types::NodeId;
 use quorate_replica::status::{Histogram, ReplicaMetrics, ReplicaStatus};
 
 /// The upper bound in microseconds of the bucket that holds this percentile; 0 without durations.
@@ -376,7 +376,7 @@ fn short(error: bytes::TryGetError) -> String {
 mod tests {
     use super::{Fields, NodeStatus, PeerStatus};
     use bytes::BytesMut;
-    use quorate_core::status::Role;
+    use quorate_raft::status::Role;
 
     fn sample() -> NodeStatus {
         NodeStatus {

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::Poll;
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::StateMachine;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;

@@ -6,15 +6,15 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::entry::Entry;
-use quorate_core::ready::Write;
-use quorate_core::types::{EntryId, Index, Term};
-use quorate_log::{Content, Log, LogError, ReadPlan, RealDisk, SnapshotFile, SnapshotOptions, Spare};
+use quorate_raft::entry::Entry;
+use quorate_raft::ready::Write;
+use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::applier::Applier;
 use quorate_replica::effect::{Answered, ApplyBatch, FetchPurpose};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::peer_message::PeerMessage;
 use quorate_replica::state_machine::StateMachine;
+use quorate_wal::{Content, Log, LogError, ReadPlan, RealDisk, SnapshotFile, SnapshotOptions, Spare};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::Clock;
@@ -370,12 +370,12 @@ impl<S: StateMachine> ApplierWorker<S> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_core::config::Config;
-    use quorate_core::entry::Membership;
-    use quorate_core::raft::Raft;
-    use quorate_core::ready::Input;
-    use quorate_core::stored::Stored;
-    use quorate_core::types::NodeId;
+    use quorate_raft::config::Config;
+    use quorate_raft::entry::Membership;
+    use quorate_raft::raft::Raft;
+    use quorate_raft::ready::Input;
+    use quorate_raft::stored::Stored;
+    use quorate_raft::types::NodeId;
 
     use super::{BYTES_PER_SYNC_MAX, Gathered};
 

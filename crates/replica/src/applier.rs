@@ -6,11 +6,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::level::Level;
-use quorate_core::planted::{self, Bug};
-use quorate_core::snapshot::{LevelTooNew, SnapshotMeta};
-use quorate_core::types::{EntryId, Index, Term};
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::planted::{self, Bug};
+use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
+use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::divergence::{STATE_MARK_EVERY, StateMark};
 use crate::effect::{Answered, ApplyBatch, Outcome};

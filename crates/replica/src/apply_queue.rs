@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_core::types::Index;
+use quorate_raft::types::Index;
 
 use crate::config::ReplicaConfig;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use crate::input::Ticket;
 

@@ -1,8 +1,8 @@
 //! Validates messages from peers before the replica uses them. The replica ignores an invalid message, and the runtime closes the connection to its
-//! sender. Messages of the Raft protocol are validated in `quorate_core`.
+//! sender. Messages of the Raft protocol are validated in `quorate_raft`.
 
-use quorate_core::planted::{self, Bug};
-use quorate_core::types::NodeId;
+use quorate_raft::planted::{self, Bug};
+use quorate_raft::types::NodeId;
 
 use crate::divergence::is_sound;
 use crate::peer_message::PeerMessage;

@@ -1,8 +1,8 @@
 //! Cluster requests (leadership transfers and membership changes that an operator asks for), and their results.
 
-use quorate_core::level::Level;
-use quorate_core::membership::{Change, ClusterRefusal};
-use quorate_core::types::{NodeId, Term};
+use quorate_raft::level::Level;
+use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::types::{NodeId, Term};
 
 use crate::error::Fate;
 

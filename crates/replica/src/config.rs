@@ -1,6 +1,6 @@
 //! The limits and timeouts of the replica.
 
-/// The settings of a replica. Those of the Raft protocol are in `quorate_core::config::Config`.
+/// The settings of a replica. Those of the Raft protocol are in `quorate_raft::config::Config`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaConfig {
     /// The id of the session that the node uses for proposals without a request id. It must be a new random value at each start of the process.

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::entry::Membership;
-use quorate_core::quorum;
-use quorate_core::types::{Index, NodeId};
+use quorate_raft::entry::Membership;
+use quorate_raft::quorum;
+use quorate_raft::types::{Index, NodeId};
 
 /// The state hash of a node at an index.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -1,9 +1,9 @@
 //! The effects of a replica: everything that the runtime must do for it. The results come back as inputs; there are no callbacks.
 
 use bytes::Bytes;
-use quorate_core::entry::Entry;
-use quorate_core::ready::{Fact, Write};
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::entry::Entry;
+use quorate_raft::ready::{Fact, Write};
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use crate::cluster::ClusterOutcome;
 use crate::divergence::Difference;

@@ -1,6 +1,6 @@
 //! The errors of proposals and reads.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 /// Whether a failed call may have taken effect. The fate tells the caller whether a retry is safe.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! The recorded steps of one proposal, for callers that ask for them (`--explain`) and for distributed traces. Other proposals do not run this
 //! code.
 
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, NodeId};
 
 use crate::request::CommandEnvelope;
 

@@ -1,10 +1,10 @@
 //! The inputs of a replica. A replica changes only through its inputs.
 
 use bytes::Bytes;
-use quorate_core::entry::Entry;
-use quorate_core::level::Level;
-use quorate_core::snapshot::{SnapshotMeta, SnapshotName};
-use quorate_core::types::{EntryId, Index, NodeId, WriteNumber};
+use quorate_raft::entry::Entry;
+use quorate_raft::level::Level;
+use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 
 use crate::cluster::ClusterRequest;
 use crate::divergence::StateMark;
@@ -76,7 +76,7 @@ pub enum Input {
     },
     /// All log writes up to the given write number are durable.
     Persisted(WriteNumber),
-    /// The disk is full. The log write `from` and all later writes requested so far were discarded (`quorate_core::ready::Input::NoRoom`).
+    /// The disk is full. The log write `from` and all later writes requested so far were discarded (`quorate_raft::ready::Input::NoRoom`).
     NoRoom {
         /// The number of the first log write that was discarded because the disk is full.
         from: WriteNumber,
@@ -163,7 +163,7 @@ pub enum Input {
         /// The peer that opened the connection.
         peer: NodeId,
     },
-    /// The connection to a peer was closed, and the reconnect was refused (`quorate_core::ready::Input::ConnectionRefused`).
+    /// The connection to a peer was closed, and the reconnect was refused (`quorate_raft::ready::Input::ConnectionRefused`).
     ConnectionRefused {
         /// The peer whose process has probably died.
         peer: NodeId,

@@ -2,7 +2,7 @@
 //! An operator can configure a member to announce a lower level: this holds the level back, so that a return to the older release stays possible.
 
 use bytes::Bytes;
-use quorate_core::level::Level;
+use quorate_raft::level::Level;
 
 use crate::replica::Replica;
 use crate::request::CommandKind;

@@ -1,6 +1,6 @@
 //! quorate-replica: one member of a cluster without its I/O.
 //!
-//! The crate has two synchronous state machines. [`Replica`](replica::Replica) wraps the Raft protocol of `quorate-core` and
+//! The crate has two synchronous state machines. [`Replica`](replica::Replica) wraps the Raft protocol of `quorate-raft` and
 //! answers the callers that wait for it: it sends proposals and reads to the leader, and committed entries to the applier.
 //! [`Applier`](applier::Applier) gives committed commands to the application's state machine, each exactly once. A replica takes
 //! [`Input`](input::Input)s and returns [`Effect`](effect::Effect)s.
@@ -56,4 +56,4 @@ mod timer;
 mod traces;
 mod wire;
 
-pub use quorate_core::planted;
+pub use quorate_raft::planted;

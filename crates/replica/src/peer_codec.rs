@@ -2,10 +2,10 @@
 //! `docs/wire-format.md` describes every byte. The handshake agrees on the version. Unused bytes at the end of a body are an error.
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::level::Level;
-use quorate_core::membership::{Change, ClusterRefusal};
-use quorate_core::message::Envelope;
-use quorate_core::snapshot::SnapshotName;
+use quorate_raft::level::Level;
+use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::message::Envelope;
+use quorate_raft::snapshot::SnapshotName;
 
 use crate::cluster::{ClusterError, ClusterRequest};
 use crate::divergence::StateMark;

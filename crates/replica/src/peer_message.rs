@@ -1,9 +1,9 @@
 //! The messages between nodes: those of the Raft protocol, forwarded proposals and reads, snapshots, and requests of operators.
 
 use bytes::Bytes;
-use quorate_core::message::Envelope;
-use quorate_core::snapshot::SnapshotName;
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::message::Envelope;
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::cluster::{ClusterOutcome, ClusterRequest};
 use crate::divergence::StateMark;

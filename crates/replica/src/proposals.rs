@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, NodeId};
 
 use crate::callers::{Asker, Caller, Callers};
 use crate::explain::Trace;

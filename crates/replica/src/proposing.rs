@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_core::planted::{self, Bug};
-use quorate_core::ready::{self, Refusal};
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::planted::{self, Bug};
+use quorate_raft::ready::{self, Refusal};
+use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::callers::{Asker, Caller};
 use crate::effect::{Answered, Effect, Outcome, Waiting};

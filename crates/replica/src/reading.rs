@@ -1,8 +1,8 @@
 //! Linearizable reads in the replica. All reads of a turn share one read request to the leader; its answer is the read index. `reads.rs` holds
 //! the data.
 
-use quorate_core::ready;
-use quorate_core::types::Index;
+use quorate_raft::ready;
+use quorate_raft::types::Index;
 
 use crate::callers::Asker;
 use crate::effect::Effect;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::{Index, NodeId};
+use quorate_raft::types::{Index, NodeId};
 
 use crate::callers::Asker;
 use crate::input::Ticket;

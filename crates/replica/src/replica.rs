@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_core::entry::Entry;
-use quorate_core::level::Level;
-use quorate_core::raft::Raft;
-use quorate_core::ready::{self, Fact, FetchFor, Ready, Refusal};
-use quorate_core::status::Role;
-use quorate_core::types::{Index, NodeId, Term};
+use quorate_raft::entry::Entry;
+use quorate_raft::level::Level;
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{self, Fact, FetchFor, Ready, Refusal};
+use quorate_raft::status::Role;
+use quorate_raft::types::{Index, NodeId, Term};
 
 use crate::apply_queue::ApplyQueue;
 use crate::callers::{Asker, Callers};

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::planted::{self, Bug};
+use quorate_raft::planted::{self, Bug};
 
 use crate::error::ProposeError;
 use crate::fair_share::{Usage, victim};

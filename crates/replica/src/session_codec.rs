@@ -4,7 +4,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use quorate_core::planted::{self, Bug};
+use quorate_raft::planted::{self, Bug};
 
 use crate::command_codec::KEY_BYTES_MAX;
 use crate::request::PrincipalId;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use quorate_core::types::{EntryId, Index, Term};
+use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::hash::mix_bytes;
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_core::snapshot::SnapshotName;
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::types::{EntryId, NodeId};
 
 use crate::config::ReplicaConfig;
 

@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
-use quorate_core::entry::Entry;
-use quorate_core::snapshot::SnapshotName;
-use quorate_core::types::{EntryId, Index};
+use quorate_raft::entry::Entry;
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::types::{EntryId, Index};
 
 use crate::config::ReplicaConfig;
 

@@ -1,9 +1,9 @@
 //! Snapshots in the replica: the node takes its own snapshots, sends pieces of them to peers, and fetches a snapshot from a peer if it lacks
 //! entries that the leader has removed.
 
-use quorate_core::ready;
-use quorate_core::snapshot::{SnapshotMeta, SnapshotName};
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::ready;
+use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::effect::Effect;
 use crate::input::Piece;

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_core::types::EntryId;
+use quorate_raft::types::EntryId;
 
 use crate::request::RequestId;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::level::Level;
-use quorate_core::status::Status;
-use quorate_core::types::Index;
+use quorate_raft::level::Level;
+use quorate_raft::status::Status;
+use quorate_raft::types::Index;
 
 /// The status of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]

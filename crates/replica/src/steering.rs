@@ -1,10 +1,10 @@
 //! Requests of operators in the replica. Any node accepts a request, the leader carries it out, and the caller is answered exactly once. Unlike a
 //! proposal, such a request is never sent twice, because the leader would carry it out twice.
 
-use quorate_core::level::Level;
-use quorate_core::membership::ClusterRefusal;
-use quorate_core::ready::{self, ClusterEnd};
-use quorate_core::types::NodeId;
+use quorate_raft::level::Level;
+use quorate_raft::membership::ClusterRefusal;
+use quorate_raft::ready::{self, ClusterEnd};
+use quorate_raft::types::NodeId;
 
 use crate::callers::{Asker, Caller};
 use crate::cluster::{CallStage, ClusterCall, ClusterError, ClusterOutcome, ClusterRequest};

@@ -5,7 +5,7 @@
 //! [`StateMachine::wake_at_ms`]: crate::state_machine::StateMachine::wake_at_ms
 
 use bytes::Bytes;
-use quorate_core::types::Index;
+use quorate_raft::types::Index;
 
 use crate::replica::Replica;
 use crate::request::CommandKind;

@@ -1,8 +1,8 @@
 //! Tracing of proposals on the leader. The leader records which nodes have persisted a proposal's entry, and when the entry is committed. For a
 //! proposal with a trace context, recording continues after the caller is answered, because the slowest node often acknowledges later.
 
-use quorate_core::status::Status;
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::status::Status;
+use quorate_raft::types::{EntryId, NodeId};
 
 use crate::effect::Effect;
 use crate::explain::{LeaderTrace, StepKind, Trace};

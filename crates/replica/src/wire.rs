@@ -2,7 +2,7 @@
 //! their length, an optional value with 0 or 1, and a variant of an enum with its number (u8).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use crate::input::Ticket;
 use crate::state_machine::DecodeError;

@@ -122,7 +122,7 @@ mod tests {
     use crate::profile::Profile;
     use crate::rng::Rng;
     use crate::trace::{Trace, TraceMode};
-    use quorate_core::types::NodeId;
+    use quorate_raft::types::NodeId;
 
     fn scene() -> Scene {
         let network = Network::new(NetworkOptions::healthy(), Rng::stream(1, "network"));

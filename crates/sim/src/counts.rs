@@ -1,7 +1,7 @@
 //! Counts the events that nodes report. `hits.rs` lists the events that must occur at least once over many runs.
 
-use quorate_core::membership::ClusterRefusal;
-use quorate_core::ready::Fact;
+use quorate_raft::membership::ClusterRefusal;
+use quorate_raft::ready::Fact;
 use quorate_replica::cluster::{ClusterError, ClusterOutcome};
 
 use crate::scene::Scene;

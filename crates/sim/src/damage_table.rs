@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::state_machine::Codec;
 

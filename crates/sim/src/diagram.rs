@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use crate::network::Arrivals;
 

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Bound;
 use std::rc::{Rc, Weak};
 
-use quorate_log::disk::Disk;
+use quorate_wal::disk::Disk;
 
 use crate::inode::{Change, Inode, Outcome, SECTOR, sectors};
 use crate::rng::Rng;

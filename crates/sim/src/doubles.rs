@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use crate::event::Life;
 

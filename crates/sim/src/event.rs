@@ -1,9 +1,9 @@
 //! The events of a simulation run. They wait in the event queue of `Scene` until `World` executes them.
 
 use bytes::Bytes;
-use quorate_core::types::{ClusterId, EntryId, Index, NodeId};
-use quorate_log::ReadPlan;
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
 use quorate_replica::effect::FetchPurpose;
+use quorate_wal::ReadPlan;
 
 use crate::member::bootstrap::Step;
 use crate::request::{ClientId, Request, Response};

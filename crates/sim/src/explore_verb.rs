@@ -148,7 +148,7 @@ fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
             "--silences" => bounds.budgets.silences = value.parse().ok()?,
             "--states-max" => limits.states_max = value.parse().ok()?,
             #[cfg(feature = "planted")]
-            "--planted" => quorate_core::planted::plant(Some(crate::planted::named(value)?)),
+            "--planted" => quorate_raft::planted::plant(Some(crate::planted::named(value)?)),
             "--bytes-max" => limits.bytes_max = value.parse().ok()?,
             _ => return None,
         }

@@ -10,8 +10,8 @@ pub(crate) mod wipes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::membership::Change;
-use quorate_core::types::NodeId;
+use quorate_raft::membership::Change;
+use quorate_raft::types::NodeId;
 use quorate_replica::cluster::ClusterRequest;
 
 use self::ambush::Ambush;

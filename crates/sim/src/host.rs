@@ -4,7 +4,7 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
 use crate::guest::{Guest, Invitation};

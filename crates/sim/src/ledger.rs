@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
-use quorate_core::types::{EntryId, Index};
 use quorate_machine::{Command, Limits, Registry, Reply, Wish};
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
 use crate::check::jobs::{Observed, is_job};

@@ -1,8 +1,8 @@
 //! Simulates rolling upgrades: decides at each start whether a node runs the old or the new binary, and counts the effects.
 
-use quorate_core::level::Level;
-use quorate_core::snapshot::LevelTooNew;
-use quorate_core::types::NodeId;
+use quorate_raft::level::Level;
+use quorate_raft::snapshot::LevelTooNew;
+use quorate_raft::types::NodeId;
 
 use crate::event::Life;
 use crate::profile::Profile;

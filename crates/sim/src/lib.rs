@@ -1,6 +1,6 @@
 //! quorate-sim: a whole cluster in one thread, driven by one seed, in virtual time.
 //!
-//! The simulator runs production code unchanged: [`quorate_core::raft::Raft`] inside `quorate_replica::Replica`, the write-ahead log, the applier
+//! The simulator runs production code unchanged: [`quorate_raft::raft::Raft`] inside `quorate_replica::Replica`, the write-ahead log, the applier
 //! with its sessions, and the message codec. Only the async runtime, the disk and the network are simulated. The simulated disk can lose unsynced
 //! data in a crash.
 //!

@@ -1,9 +1,9 @@
 //! The log worker of a running node. The write of a batch and its sync are separate events, so a crash can happen between them.
 //! Messages that wait for durability are sent after the sync.
 
-use quorate_log::{Content, LogError, Spare};
 use quorate_replica::input::Input;
 use quorate_replica::peer_message::PeerMessage;
+use quorate_wal::{Content, LogError, Spare};
 
 use crate::check::Violation;
 use crate::event::{Event, Work};

@@ -172,7 +172,7 @@ fn parse(words: &[&str]) -> Result<Options, String> {
 #[cfg(feature = "planted")]
 pub(crate) fn plant(bug: &str) -> bool {
     let bug = planted::named(bug);
-    quorate_core::planted::plant(bug);
+    quorate_raft::planted::plant(bug);
     bug.is_some()
 }
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_core::status::{Role, Status};
-use quorate_core::types::{ClusterId, Index, NodeId};
-use quorate_log::{LogError, owner_of};
+use quorate_raft::status::{Role, Status};
+use quorate_raft::types::{ClusterId, Index, NodeId};
 use quorate_replica::applier::Applier;
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::input::{Input, Now};
 use quorate_replica::peer_codec;
+use quorate_wal::{LogError, owner_of};
 
 use self::bootstrap::Bootstrapping;
 use crate::check::Violation;

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::message::Message;
-use quorate_core::types::NodeId;
+use quorate_raft::message::Message;
+use quorate_raft::types::NodeId;
 use quorate_replica::peer_message::PeerMessage;
 
 use crate::event::Life;

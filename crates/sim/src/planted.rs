@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quorate_core::planted::{Bug, plant};
+use quorate_raft::planted::{Bug, plant};
 use quorate_sim::ended::{Ended, attempt};
 use quorate_sim::golden;
 use quorate_sim::trace::TraceMode;
@@ -241,9 +241,9 @@ fn differs(name: &str, script: &str) -> bool {
     catch_unwind(AssertUnwindSafe(|| golden::run(script))).map_or(true, |output| output != script)
 }
 
-/// Reads the scripted test scenarios in `crates/core/golden`. Returns the name and the text of each script, sorted by name.
+/// Reads the scripted test scenarios in `crates/raft/golden`. Returns the name and the text of each script, sorted by name.
 fn scripts() -> Vec<(String, String)> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../core/golden");
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../raft/golden");
     let mut scripts: Vec<(String, String)> = fs::read_dir(&folder)
         .expect("the verb runs within the source tree")
         .map(|entry| entry.expect("the folder lists").path())

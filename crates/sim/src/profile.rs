@@ -2,8 +2,8 @@
 //!
 //! Each run enables only a random subset of the faults (swarm testing). This explores more behaviours than enabling all faults in every run.
 
-use quorate_core::config::PRIORITY_MAX;
-use quorate_core::types::NodeId;
+use quorate_raft::config::PRIORITY_MAX;
+use quorate_raft::types::NodeId;
 use quorate_replica::session::SessionLimits;
 
 use crate::faults::class::{CLASSES, Class};

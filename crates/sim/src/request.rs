@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_core::types::Index;
+use quorate_raft::types::Index;
 use quorate_replica::effect;
 use quorate_replica::request::CommandEnvelope;
 

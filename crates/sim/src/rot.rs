@@ -1,6 +1,6 @@
 //! Damages the record of one log entry on a simulated disk. The record is found by the bytes of its header, without using the code of the log.
 
-use quorate_core::types::EntryId;
+use quorate_raft::types::EntryId;
 
 use crate::disk::SimDisk;
 use crate::inode::SECTOR;

@@ -5,13 +5,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_core::message::Message;
-use quorate_core::raft::Raft;
-use quorate_core::ready::{Fact, Write};
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::status::Role;
-use quorate_core::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
-use quorate_log::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare, Wanted};
+use quorate_raft::message::Message;
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{Fact, Write};
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::status::Role;
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_replica::applier::Applier;
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::divergence::Difference;
@@ -21,6 +20,7 @@ use quorate_replica::peer_codec;
 use quorate_replica::peer_message::PeerMessage;
 use quorate_replica::replica::Replica;
 use quorate_replica::state_machine::Snapshot;
+use quorate_wal::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare, Wanted};
 
 use self::greeted::Greeted;
 use crate::check::guests::Guests;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::{ClusterId, NodeId};
+use quorate_raft::types::{ClusterId, NodeId};
 
 use crate::check::guests::Guests;
 use crate::check::{Checks, Violation};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::types::Index;
+use quorate_raft::types::Index;
 use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::state_machine::Codec;
 

@@ -1,7 +1,7 @@
 //! The settings of a simulated node. Some are the production defaults. The others are fixed for the simulator, or chosen at random for each run (see
 //! `Profile`).
 
-use quorate_core::config::Config;
+use quorate_raft::config::Config;
 use quorate_replica::config::ReplicaConfig;
 
 use crate::clock::TICK_US;

@@ -5,12 +5,12 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
-use quorate_log::{
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
+use quorate_replica::input::{Input, Piece};
+use quorate_wal::{
     Incoming, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter, incoming,
 };
-use quorate_replica::input::{Input, Piece};
 
 use crate::check::Violation;
 use crate::disk::SimDisk;

@@ -1,10 +1,10 @@
 //! The real log over a simulated disk, opened as a node opens it.
 
-use quorate_core::entry::{Entry, Membership};
-use quorate_core::level::Level;
-use quorate_core::stored::Stored;
-use quorate_core::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId};
-use quorate_log::{DataDir, Identity, Log, LogError, LogOptions, SnapshotOptions, Wanted, owner_of};
+use quorate_raft::entry::{Entry, Membership};
+use quorate_raft::level::Level;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId};
+use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, SnapshotOptions, Wanted, owner_of};
 
 use crate::disk::SimDisk;
 use crate::profile::Limits;

@@ -3,8 +3,8 @@
 
 use std::any::Any;
 
-use quorate_core::entry::{Entry, HardState};
-use quorate_core::ready::Write;
+use quorate_raft::entry::{Entry, HardState};
+use quorate_raft::ready::Write;
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 
 use crate::golden::wire;

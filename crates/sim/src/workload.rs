@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::types::{Index, NodeId};
 use quorate_machine::{Command, Expect, Proposal, Reply, Wish};
+use quorate_raft::types::{Index, NodeId};
 use quorate_replica::error::{Fate, ProposeError};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::KEY_DELAY_MS;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::types::{Index, NodeId};
+use quorate_raft::types::{Index, NodeId};
 use quorate_replica::cluster::ClusterRequest;
 
 use crate::check::Violation;
@@ -92,7 +92,7 @@ impl World {
     /// Builds the simulation for `seed` with the given settings.
     pub fn with_profile(seed: u64, profile: Profile, trace: TraceMode) -> World {
         #[cfg(feature = "planted")]
-        quorate_core::planted::set_clock(crate::member::WALL_START_MS);
+        quorate_raft::planted::set_clock(crate::member::WALL_START_MS);
         let network = Network::new(network_options(&profile), Rng::stream(seed, "network"));
         let scene = Scene::new(seed, profile, network, Trace::new(trace));
         let mut clocks = Rng::stream(seed, "clocks");

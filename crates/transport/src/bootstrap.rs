@@ -3,8 +3,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use quorate_core::bootstrap::{Bootstrap, ClusterRecord};
-use quorate_core::types::ClusterId;
+use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
+use quorate_raft::types::ClusterId;
 use tokio::sync::Notify;
 
 /// The bootstrap state of a node, shared by its links, its listener, and the task that persists the outcome.

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
+use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_tls::{Holder, Shown as Certificate, Tls};
 
 use crate::bootstrap::SharedBootstrap;

@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use quorate_core::types::StartId;
+use quorate_raft::types::StartId;
 use quorate_tls::tls_failure;
 
 /// Why a frame was dropped instead of being queued. The caller reports the loss to the Raft core, which then checks which entries the peer has.

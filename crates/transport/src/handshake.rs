@@ -12,8 +12,8 @@
 
 use std::ops::RangeInclusive;
 
-use quorate_core::bootstrap::{ClusterRecord, Probe, ProbeReply};
-use quorate_core::types::{ClusterId, GroupId, NUMBER_MAX, NodeId, StartId};
+use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
+use quorate_raft::types::{ClusterId, GroupId, NUMBER_MAX, NodeId, StartId};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::endpoint::{Identity, Shown};

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use quorate_core::bootstrap::ProbeReply;
-use quorate_core::types::{ClusterId, NodeId, StartId};
+use quorate_raft::bootstrap::ProbeReply;
+use quorate_raft::types::{ClusterId, NodeId, StartId};
 use quorate_tls::{Shown as Certificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, lookup_host};

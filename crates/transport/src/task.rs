@@ -4,7 +4,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_core::types::{GroupId, NodeId};
 use quorate_e2e::{BOUND, Cluster, Options};
+use quorate_raft::types::{GroupId, NodeId};
 use quorate_transport::Frame;
 
 use crate::attacker::{Chance, Hostile, processor_ticks, setting, stolen};
@@ -67,7 +67,7 @@ async fn the_loop_of_a_server_does_not_read_what_peers_send() {
     let cluster = Cluster::start_with(Options { size: 1, ..Options::default() }).expect("a server starts");
     let process = cluster.pid(0).expect("it runs").to_string();
     let owner =
-        quorate_log::RealDisk::open(cluster.data_dir(0)).and_then(|disk| quorate_log::owner_of(&disk));
+        quorate_wal::RealDisk::open(cluster.data_dir(0)).and_then(|disk| quorate_wal::owner_of(&disk));
     let name = owner.expect("it can be read").expect("the node runs").cluster;
     let identity = quorate_transport::Identity {
         cluster: name,

@@ -4,26 +4,26 @@ use crate::tidy::{Finding, Tree};
 
 /// For each crate, the workspace crates on which it may depend. Dev-dependencies are not restricted.
 const EDGES: &[(&str, &[&str])] = &[
-    ("core", &[]),
-    ("log", &["core"]),
+    ("raft", &[]),
+    ("wal", &["raft"]),
     ("tls", &[]),
-    ("transport", &["core", "tls"]),
-    ("replica", &["core"]),
-    ("quorate", &["core", "log", "replica", "tls", "transport"]),
+    ("transport", &["raft", "tls"]),
+    ("replica", &["raft"]),
+    ("quorate", &["raft", "wal", "replica", "tls", "transport"]),
     ("machine", &["api", "replica"]),
     ("api", &[]),
     ("client", &["api", "tls"]),
     ("server", &["api", "client", "machine", "quorate", "tls"]),
-    ("cli", &["api", "client", "log", "machine", "quorate", "server", "tls"]),
+    ("cli", &["api", "client", "wal", "machine", "quorate", "server", "tls"]),
     ("bench", &["api", "client", "machine", "quorate", "tls"]),
-    ("sim", &["core", "log", "machine", "replica"]),
+    ("sim", &["raft", "wal", "machine", "replica"]),
     ("e2e", &["api", "client"]),
     ("examples", &["quorate", "sim"]),
     ("xtask", &[]),
 ];
 
 /// Crates with restricted dependencies, each with the only third-party packages that it may use.
-const OUTSIDE: &[(&str, &[&str])] = &[("core", &["bytes"]), ("replica", &["bytes", "thiserror"])];
+const OUTSIDE: &[(&str, &[&str])] = &[("raft", &["bytes"]), ("replica", &["bytes", "thiserror"])];
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     for file in tree.files.iter().filter(|file| file.path.ends_with("/Cargo.toml")) {

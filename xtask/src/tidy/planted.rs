@@ -4,13 +4,13 @@
 use crate::tidy::{Finding, TextFile, Tree};
 
 /// The source file that lists the deliberately planted bugs.
-const LIST: &str = "crates/core/src/planted.rs";
+const LIST: &str = "crates/raft/src/planted.rs";
 /// The source file of the simulator command that tries each planted bug.
 const VERB: &str = "crates/sim/src/planted.rs";
 /// The document that names the check or test that catches each planted bug.
 const PAGE: &str = "docs/testing.md";
 /// The only line of a manifest that may enable the cargo feature `planted`.
-const FORWARD: &str = "planted = [\"quorate-core/planted\"]";
+const FORWARD: &str = "planted = [\"quorate-raft/planted\"]";
 /// The only line of a manifest that may declare the cargo feature `planted`.
 const DECLARATION: &str = "planted = []";
 
@@ -38,7 +38,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     for file in tree.files.iter().filter(|file| file.path.ends_with("/Cargo.toml")) {
         for (place, line) in file.text.lines().enumerate() {
             let may_stand = match file.crate_name() {
-                "core" => line == DECLARATION,
+                "raft" => line == DECLARATION,
                 "sim" => line == FORWARD,
                 _ => false,
             };

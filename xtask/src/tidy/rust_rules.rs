@@ -3,7 +3,7 @@
 use crate::tidy::{Finding, RustText, TextFile, Tree};
 
 /// Pure crates: no clock, no thread, no random numbers except from a seed, no order that differs between runs.
-const PURE: &[&str] = &["core", "replica", "log", "machine", "sim"];
+const PURE: &[&str] = &["raft", "replica", "wal", "machine", "sim"];
 /// The crates that may use `async`; tests may use it everywhere.
 const ASYNC: &[&str] =
     &["quorate", "tls", "transport", "server", "client", "cli", "bench", "e2e", "examples"];
@@ -145,7 +145,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
         check_exports(file, rust, findings);
         // Tests and the simulator's state explorer simulate the disk, so they may call `Durable::attest`.
         let plays_the_disk = file.is_test() || file.path.ends_with("sim/src/explore/local.rs");
-        if file.crate_name() != "log" && !plays_the_disk {
+        if file.crate_name() != "wal" && !plays_the_disk {
             let message = "only the log may create this proof: wait for the report of its write";
             add(findings, file, rust.lines_with("Durable::attest"), "attest", message);
         }

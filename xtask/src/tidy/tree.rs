@@ -68,7 +68,7 @@ impl Tree {
 }
 
 impl TextFile {
-    /// The short name of the crate: `core` for `crates/core/src/raft.rs`, `xtask`, `e2e`, `examples`, or `""`.
+    /// The short name of the crate: `core` for `crates/raft/src/raft.rs`, `xtask`, `e2e`, `examples`, or `""`.
     pub fn crate_name(&self) -> &str {
         let mut parts = self.path.split('/');
         match parts.next() {

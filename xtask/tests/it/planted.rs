@@ -18,13 +18,13 @@ fn tidy_tree() -> Vec<(String, String)> {
         ("clippy.toml".to_owned(), CLIPPY.to_owned()),
         ("ARCHITECTURE.md".to_owned(), "Read `core/raft.rs` and `raft.rs::step()`, `a.b`.\n".to_owned()),
         ("docs/adr/0001-one-inbox.md".to_owned(), "# One inbox\n\nStatus: Accepted\n".to_owned()),
-        ("crates/core/golden/one.txt".to_owned(), "x\n".to_owned()),
+        ("crates/raft/golden/one.txt".to_owned(), "x\n".to_owned()),
         (
-            "crates/core/tests/it/main.rs".to_owned(),
+            "crates/raft/tests/it/main.rs".to_owned(),
             "//! Tests.\nconst FOLDER: &str = \"golden\";\n".to_owned(),
         ),
     ];
-    for room in ["core", "log", "quorate"] {
+    for room in ["raft", "wal", "quorate"] {
         let manifest = "[dependencies]\nbytes = \"1\"\n\n[lints]\nworkspace = true\n";
         files.push((format!("crates/{room}/Cargo.toml"), manifest.to_owned()));
         files.push((format!("crates/{room}/clippy.toml"), CLIPPY.to_owned()));
@@ -64,11 +64,11 @@ fn findings_exempted(changes: &[(&str, &str)], finding: &Finding) -> Vec<Finding
     findings(changes, &[Exemption { rule: finding.rule, path, reason: "a test" }])
 }
 
-/// Puts `lines` into crates/core/src/raft.rs, from line 2 on, and expects one finding.
+/// Puts `lines` into crates/raft/src/raft.rs, from line 2 on, and expects one finding.
 fn check_core(lines: &str, rule: &str, line: usize, words: &str) {
     check(
         &[(
-            "crates/core/src/raft.rs",
+            "crates/raft/src/raft.rs",
             &format!("//! The protocol.\n{lines}\n/// A step.\npub fn step() {{}}\n"),
         )],
         rule,
@@ -82,10 +82,10 @@ fn check_quorate(lines: &str, rule: &str, line: usize, words: &str) {
     check(&[("crates/quorate/src/raft.rs", &format!("//! The runtime.\n{lines}\n"))], rule, line, words);
 }
 
-/// Expects no finding for `lines` in crates/core/src/raft.rs.
+/// Expects no finding for `lines` in crates/raft/src/raft.rs.
 fn check_fine(lines: &str) {
     let text = format!("//! The protocol.\n{lines}\n/// A step.\npub fn step() {{}}\n");
-    let findings = findings(&[("crates/core/src/raft.rs", &text)], &[]);
+    let findings = findings(&[("crates/raft/src/raft.rs", &text)], &[]);
     assert!(findings.is_empty(), "{lines:?}: {findings:#?}");
 }
 
@@ -97,17 +97,17 @@ fn a_tidy_tree_has_no_findings() {
 #[test]
 fn an_exemption_that_nothing_needs_is_a_finding() {
     let findings =
-        findings(&[], &[Exemption { rule: "pure", path: "crates/core/src/raft.rs", reason: "none" }]);
+        findings(&[], &[Exemption { rule: "pure", path: "crates/raft/src/raft.rs", reason: "none" }]);
     assert!(findings.len() == 1 && findings[0].rule == "exemption", "{findings:?}");
 }
 
 #[test]
 fn shape_of_files() {
-    check(&[("crates/core/src/raft.rs", "// No.\npub fn step() {}\n")], "first-line", 1, "//!");
+    check(&[("crates/raft/src/raft.rs", "// No.\npub fn step() {}\n")], "first-line", 1, "//!");
     check(&[("data.txt", &"x".repeat(256 * 1024 + 1))], "file-size", 0, "262145 bytes");
-    check(&[("crates/core/src/lost.rs", "//! Lost.\n")], "orphan", 0, "no `mod lost;`");
-    check(&[("crates/core/tests/it/lost.rs", "//! Lost.\n")], "orphan", 0, "no `mod lost;`");
-    check(&[("crates/core/src/raft/deep.rs", "//! Deep.\n")], "orphan", 0, "no `mod deep;`");
+    check(&[("crates/raft/src/lost.rs", "//! Lost.\n")], "orphan", 0, "no `mod lost;`");
+    check(&[("crates/raft/tests/it/lost.rs", "//! Lost.\n")], "orphan", 0, "no `mod lost;`");
+    check(&[("crates/raft/src/raft/deep.rs", "//! Deep.\n")], "orphan", 0, "no `mod deep;`");
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn what_is_true_only_on_one_machine() {
 
 #[test]
 fn golden_files_are_whole_and_used() {
-    check(&[("crates/core/golden/two.txt", "x")], "golden-end", 0, "line end");
-    check(&[("crates/log/golden/two.txt", "x\n")], "golden-unused", 0, "no test names this file");
+    check(&[("crates/raft/golden/two.txt", "x")], "golden-end", 0, "line end");
+    check(&[("crates/wal/golden/two.txt", "x\n")], "golden-unused", 0, "no test names this file");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn words_that_have_no_place_in_code() {
 #[test]
 fn a_test_may_say_that_a_write_is_durable() {
     let tests = "//! Tests.\nconst FOLDER: &str = \"golden\";\nfn a() { Durable::attest(1); }\n";
-    assert_eq!(findings(&[("crates/core/tests/it/main.rs", tests)], &[]), []);
+    assert_eq!(findings(&[("crates/raft/tests/it/main.rs", tests)], &[]), []);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn what_pure_rooms_may_not_have() {
     check_core("async fn a() {}", "async", 2, "synchronous");
     let outside = "//! The runtime.\nasync fn a(_: HashMap<u8, Mutex<u8>>) { Instant::now(); }\n";
     assert_eq!(findings(&[("crates/quorate/src/raft.rs", outside)], &[]), []);
-    check(&[("crates/log/clippy.toml", "too-many-lines-threshold = 70\n")], "lints", 0, "bans clocks");
+    check(&[("crates/wal/clippy.toml", "too-many-lines-threshold = 70\n")], "lints", 0, "bans clocks");
     check(&[("clippy.toml", "too-many-lines-threshold = 100\n")], "lints", 0, "must fit a screen");
 }
 
@@ -183,13 +183,13 @@ fn what_pure_rooms_may_not_have() {
 fn edges_and_lints_of_crates() {
     let manifest =
         |dependencies: &str| format!("[dependencies]\n{dependencies}\n\n[lints]\nworkspace = true\n");
-    let core = "crates/core/Cargo.toml";
-    check(&[(core, &manifest("quorate-log.workspace = true"))], "edge", 2, "core may not import log");
+    let core = "crates/raft/Cargo.toml";
+    check(&[(core, &manifest("quorate-wal.workspace = true"))], "edge", 2, "raft may not import wal");
     check(&[(core, &manifest("serde = \"1\""))], "edge", 2, "core may not use serde");
     let target = "[target.'cfg(unix)'.dependencies]\nlibc = \"1\"";
     check(&[(core, &manifest(target))], "edge", 3, "core may not use libc");
     check(
-        &[("crates/log/Cargo.toml", &manifest("quorate = \"1\""))],
+        &[("crates/wal/Cargo.toml", &manifest("quorate = \"1\""))],
         "edge",
         2,
         "log may not import quorate",
@@ -199,7 +199,7 @@ fn edges_and_lints_of_crates() {
     check(&[("crates/more/Cargo.toml", &manifest(""))], "edge", 0, "not in the table");
     check(&[(core, "[dependencies]\nbytes = \"1\"\n")], "lints", 0, "workspace = true");
     check(&[("Cargo.toml", &MANIFEST.replace("forbid", "deny"))], "lints", 0, "unsafe_code");
-    check(&[("crates/log/src/lib.rs", "//! A room.\nmod raft;\n")], "ignorance", 1, "knows nothing of");
+    check(&[("crates/wal/src/lib.rs", "//! A room.\nmod raft;\n")], "ignorance", 1, "knows nothing of");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn bugs_of_others() {
         "# Bugs\n| R43 | there | an id comes back |\n## Without a test of their own\n| T9 | there | why |\n";
     let (list, told) = (("docs/known-bugs.md", list), "/// R43, and no TAB or T100: a step.\npub fn a() {}");
     let text = |lines: &str| format!("//! The protocol.\n{lines}\n/// A step.\npub fn step() {{}}\n");
-    let core = "crates/core/src/raft.rs";
+    let core = "crates/raft/src/raft.rs";
     assert_eq!(findings(&[list, (core, &text(told))], &[]), []);
     check(&[list], "known-bug", 2, "no comment names R43");
     let more = text(&format!("{told}\n// T10 (Omni-Paxos) too."));
@@ -222,7 +222,7 @@ fn documents_that_name_code() {
     let way = "- `core/raft.rs::step` calls `raft.rs::step`\n";
     check(&[("docs/life-of-a-proposal.md", way)], "map", 1, "`core/raft.rs::step` does not call `step`");
     let format =
-        |hash: &str| format!("# Format\n<!-- describes: crates/core/src/raft.rs sha256:{hash} -->\n");
+        |hash: &str| format!("# Format\n<!-- describes: crates/raft/src/raft.rs sha256:{hash} -->\n");
     check(&[("docs/log-format.md", &format("00"))], "format", 2, "cargo xtask hash --update");
     check(&[("docs/log-format.md", "# Format\n")], "format", 0, "say which file");
     check(&[("docs/x.md", "<!-- describes: lost.rs sha256:0 -->\n")], "format", 1, "lost.rs does not exist");
@@ -235,10 +235,10 @@ fn documents_that_name_code() {
 #[test]
 fn planted_bugs_stand_once_are_tried_and_never_ship() {
     let list = (
-        "crates/core/src/planted.rs",
+        "crates/raft/src/planted.rs",
         "//! Bugs.\n\n/// A bug.\npub enum Bug {\n    /// One.\n    One,\n}\n",
     );
-    let lib = ("crates/core/src/lib.rs", "//! Knows nothing of others.\n\nmod planted;\nmod raft;\n");
+    let lib = ("crates/raft/src/lib.rs", "//! Knows nothing of others.\n\nmod planted;\nmod raft;\n");
     let place = |asks: &str| format!("//! The protocol.\n\n/// A step.\npub fn step() {{\n{asks}}}\n");
     let ask = "    let _ = planted::is(Bug::One);\n";
     let verb =
@@ -248,11 +248,11 @@ fn planted_bugs_stand_once_are_tried_and_never_ship() {
         ("crates/sim/clippy.toml", CLIPPY),
         (
             "crates/sim/Cargo.toml",
-            "[features]\nplanted = [\"quorate-core/planted\"]\n\n[lints]\nworkspace = true\n",
+            "[features]\nplanted = [\"quorate-raft/planted\"]\n\n[lints]\nworkspace = true\n",
         ),
     ];
     let with = |raft: &str, verb: (&str, &str), more: &[(&str, &str)]| {
-        let mut changes = vec![list, lib, ("crates/core/src/raft.rs", raft), verb];
+        let mut changes = vec![list, lib, ("crates/raft/src/raft.rs", raft), verb];
         changes.extend(sim);
         changes.extend(more);
         findings(&changes, &[]).into_iter().map(|finding| finding.message).collect::<Vec<_>>()

@@ -11,8 +11,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate::Level;
 use quorate::recovery::RecoveryError;
 use quorate_api::meaning::Exit;
-use quorate_log::{LogError, RealDisk, SnapshotFile};
 use quorate_machine::{FEATURE_LEVEL_MAX, snapshot_totals};
+use quorate_wal::{LogError, RealDisk, SnapshotFile};
 use serde::Serialize;
 
 use crate::args::Common;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use quorate::Level;
 use quorate::LevelTooNew;
 use quorate_api::meaning::Exit;
-use quorate_log::RealDisk;
-use quorate_log::inspect::{Finding, FindingState, Totals, inspect};
+use quorate_wal::RealDisk;
+use quorate_wal::inspect::{Finding, FindingState, Totals, inspect};
 use serde::Serialize;
 
 use crate::args::OutputFormat;

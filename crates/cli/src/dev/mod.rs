@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use quorate_api::meaning::Exit;
 use quorate_client::{ClientConfig, ClientTls, Endpoint};
-use quorate_log::{DataDir, LogError, RealDisk};
 use quorate_server::ServerConfig;
 use quorate_tls::Holder;
 use quorate_tls::issue::Authority;
+use quorate_wal::{DataDir, LogError, RealDisk};
 use serde::Serialize;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;

@@ -2,8 +2,8 @@
 //! `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it fuzz`.
 
 use quorate_api::proposal::Expect;
-use quorate_core::types::{EntryId, Index, Term};
 use quorate_machine::{Command, Filter, Format, Proposal, Registry, Take, Wish, parse};
+use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
 

@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use quorate_api::proposal::Expect;
-use quorate_core::types::{EntryId, Index, Term};
 use quorate_machine::{
     Command, DefineOutcome, Definition, Format, Limits, Migrated, Proposal, Registry, Rejected, Reply,
     Transacted, Wish, parse,
 };
+use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::{Codec, Context, StateMachine};
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
 use quorate_api::proposal::Expect;
-use quorate_core::types::{EntryId, Index, Term};
 use quorate_machine::{Command, Format, Proposal, Registry, Reply, Wish, parse};
+use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
 

@@ -16,10 +16,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::entry::{Entry, HardState, Membership, Payload};
-use quorate_core::membership::MEMBERS_COUNT_MAX;
-use quorate_core::types::{ClusterId, EntryId, NodeId};
-use quorate_log::{Founding, GivenUp, LogError, RealDisk, Wanted, found, owner_of};
+use quorate_raft::entry::{Entry, HardState, Membership, Payload};
+use quorate_raft::membership::MEMBERS_COUNT_MAX;
+use quorate_raft::types::{ClusterId, EntryId, NodeId};
+use quorate_wal::{Founding, GivenUp, LogError, RealDisk, Wanted, found, owner_of};
 
 use crate::config::Config;
 use crate::error::StartError;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use quorate_core::level::Level;
-use quorate_core::types::{EntryId, NodeId};
-use quorate_log::{LogError, RealDisk, SnapshotFile, found_from_backup};
+use quorate_raft::level::Level;
+use quorate_raft::types::{EntryId, NodeId};
+use quorate_wal::{LogError, RealDisk, SnapshotFile, found_from_backup};
 
 use super::{
     LastEntry, Recovered, RecoveryError, alone, beside, founding, give_name, make_room, new_cluster,
@@ -54,7 +54,7 @@ fn write(
     backup: SnapshotFile<RealDisk>,
     node: Option<NodeId>,
     beside: &Path,
-) -> Result<(quorate_log::GivenUp, EntryId), RecoveryError> {
+) -> Result<(quorate_wal::GivenUp, EntryId), RecoveryError> {
     let meta = backup.meta();
     let node = node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
     let mark = new_cluster(node).map_err(|error| system("generate a cluster id for", beside, &error))?;

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::entry::{Entry, Membership};
-use quorate_core::level::Level;
-use quorate_core::stored::Stored;
-use quorate_core::types::{ClusterId, EntryId, Index, NodeId, Term};
-use quorate_log::{DataDir, GivenUp, Log, LogError, LogOptions, Overlay, RealDisk, owner_of};
+use quorate_raft::entry::{Entry, Membership};
+use quorate_raft::level::Level;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
+use quorate_wal::{DataDir, GivenUp, Log, LogError, LogOptions, Overlay, RealDisk, owner_of};
 
 /// The data folders of stopped nodes, each locked as long as this value lives.
 pub struct Survey {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
-use quorate_core::entry::Membership;
-use quorate_core::quorum::has_quorum;
-use quorate_core::types::{ClusterId, EntryId, NodeId};
+use quorate_raft::entry::Membership;
+use quorate_raft::quorum::has_quorum;
+use quorate_raft::types::{ClusterId, EntryId, NodeId};
 
 use super::survey::Survey;
 
@@ -232,8 +232,8 @@ fn list(f: &mut fmt::Formatter<'_>, nodes: &BTreeSet<NodeId>) -> fmt::Result {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::entry::Membership;
-    use quorate_core::types::{EntryId, NodeId};
+    use quorate_raft::entry::Membership;
+    use quorate_raft::types::{EntryId, NodeId};
 
     use super::{Loss, Refusal, Voice, check_voices, loss_of};
 

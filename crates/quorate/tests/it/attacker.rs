@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::bootstrap::{Bootstrap, ClusterRecord};
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::level::Level;
-use quorate_core::membership::Change;
-use quorate_core::message::{Envelope, Ground, Message, Standing};
-use quorate_core::snapshot::SnapshotName;
-use quorate_core::types::{EntryId, GroupId, Index, NODE_ID_MAX, NodeId, StartId, Term};
-use quorate_log::{DataDir, Identity, RealDisk, Wanted};
+use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
+use quorate_raft::entry::{Entry, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::membership::Change;
+use quorate_raft::message::{Envelope, Ground, Message, Standing};
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::types::{EntryId, GroupId, Index, NODE_ID_MAX, NodeId, StartId, Term};
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::divergence::StateMark;
 use quorate_replica::effect::Answered;
@@ -25,6 +24,7 @@ use quorate_replica::peer_codec;
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
+use quorate_wal::{DataDir, Identity, RealDisk, Wanted};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -247,7 +247,7 @@ pub(crate) struct Hostile {
 /// The identity of a stopped node with this data folder.
 pub(crate) fn stolen(folder: &Path) -> quorate_transport::Identity {
     let disk = RealDisk::open(folder).expect("it is there");
-    let owner = quorate_log::owner_of(&disk).expect("it can be read").expect("the node has been there");
+    let owner = quorate_wal::owner_of(&disk).expect("it can be read").expect("the node has been there");
     let dir = DataDir::open(disk).expect("the node is stopped");
     let (identity, _) = Identity::open_or_create(&dir, owner, 0).expect("it can be read");
     let Wanted { cluster, node } = owner;

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use quorate::recovery::restore;
 use quorate::{Backup, BackupError, Config, Context, Level, Node, Snapshot, StateMachine, Term};
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::types::{ClusterId, EntryId, GroupId, NodeId};
-use quorate_log::disk::Disk;
-use quorate_log::{RealDisk, SnapshotOptions, SnapshotWriter};
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::types::{ClusterId, EntryId, GroupId, NodeId};
 use quorate_replica::applier::Applier;
 use quorate_replica::effect::ApplyBatch;
 use quorate_replica::session::SessionLimits;
+use quorate_wal::disk::Disk;
+use quorate_wal::{RealDisk, SnapshotOptions, SnapshotWriter};
 
 use crate::cluster::{Cluster, Words, bounded};
 use crate::snapshots::{propose, small};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate::{Node, NodeId};
-use quorate_core::types::GroupId;
+use quorate_raft::types::GroupId;
 use quorate_replica::peer_codec;
 use quorate_replica::peer_message::PeerMessage;
 use quorate_transport::{Frame, Listener};

@@ -1,5 +1,5 @@
 //! The recovery of a cluster that has lost its quorum (T22), interrupted after each step: a repeated call has the
-//! same result as an uninterrupted one. `crates/log/tests/it/founding.rs` tests a crash at each single write.
+//! same result as an uninterrupted one. `crates/wal/tests/it/founding.rs` tests a crash at each single write.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use quorate::recovery::{Recovered, RecoveryError, Survey};
 use quorate::{ClusterId, Config, LogError, Node, StartError, Term};
-use quorate_core::entry::HardState;
-use quorate_core::types::WriteNumber;
-use quorate_log::{Content, DataDir, Log, LogOptions, RealDisk};
+use quorate_raft::entry::HardState;
+use quorate_raft::types::WriteNumber;
+use quorate_wal::{Content, DataDir, Log, LogOptions, RealDisk};
 
 use crate::cluster::{Cluster, Words, bounded};
 

@@ -3,9 +3,9 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::level::Level;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::applier::Applier;
 use quorate_replica::effect::{ApplyBatch, Outcome, Waiting};
 use quorate_replica::error::ProposeError;

@@ -1,7 +1,7 @@
 //! Three replicas with lost and repeated messages, isolated nodes and crashes. Each call is answered once, each command is applied at most once,
 //! and reads and proposals are linearizable. The checks are in `harness.rs`.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};

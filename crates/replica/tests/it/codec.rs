@@ -2,11 +2,11 @@
 //! that is out of proportion to the input's length.
 
 use bytes::Bytes;
-use quorate_core::level::Level;
-use quorate_core::membership::{Change, ClusterRefusal};
-use quorate_core::message::Envelope;
-use quorate_core::snapshot::SnapshotName;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::level::Level;
+use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::message::Envelope;
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::cluster::{ClusterError, ClusterRequest};
 use quorate_replica::command_codec::ENVELOPE_BYTES_MAX;
 use quorate_replica::divergence::StateMark;

@@ -1,6 +1,6 @@
 //! The comparison of state hashes: differences are found, and a node stops if a quorum has another state.
 
-use quorate_core::types::{Index, NodeId};
+use quorate_raft::types::{Index, NodeId};
 use quorate_replica::divergence::{STATE_MARK_EVERY, StateMark};
 use quorate_replica::input::Input;
 use quorate_replica::peer_message::PeerMessage;

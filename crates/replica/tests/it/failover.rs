@@ -1,6 +1,6 @@
 //! Forwarded proposals and reads are sent again as soon as there is a reason, without any tick.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::peer_message::PeerMessage;
 use quorate_replica::request::RequestId;

@@ -1,12 +1,12 @@
 //! A node with a full disk refuses proposals at once, and accepts them again when there is disk space.
 
-use quorate_core::config::Config;
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::message::Message;
-use quorate_core::raft::Raft;
-use quorate_core::ready::{Fact, Write};
-use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Index, NodeId, WriteNumber};
+use quorate_raft::config::Config;
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::message::Message;
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{Fact, Write};
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{Answered, Effect};
 use quorate_replica::error::{Fate, ProposeError, ReadError};

@@ -2,8 +2,8 @@
 //! messages. Known bug Q07.
 
 use bytes::Bytes;
-use quorate_core::message::{Envelope, Message};
-use quorate_core::types::{Index, NodeId, Term};
+use quorate_raft::message::{Envelope, Message};
+use quorate_raft::types::{Index, NodeId, Term};
 use quorate_replica::divergence::StateMark;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::peer_message::PeerMessage;

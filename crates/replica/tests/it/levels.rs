@@ -3,10 +3,10 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::level::Level;
-use quorate_core::snapshot::LevelTooNew;
-use quorate_core::types::{EntryId, NodeId, Term};
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::snapshot::LevelTooNew;
+use quorate_raft::types::{EntryId, NodeId, Term};
 use quorate_replica::applier::{Applied, Applier};
 use quorate_replica::effect::{ApplyBatch, Waiting};
 use quorate_replica::error::ProposeError;

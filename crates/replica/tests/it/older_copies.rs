@@ -1,7 +1,7 @@
 //! How a node reacts when a peer refuses the connection because the peer has seen a newer start of the node. Known bug Q01.
 
-use quorate_core::message::{Loss, Message};
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::message::{Loss, Message};
+use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::input::Input;
 use quorate_replica::peer_message::PeerMessage;
 

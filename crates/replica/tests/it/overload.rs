@@ -1,10 +1,10 @@
 //! Overload, at the leader and at a node that forwards proposals to it: callers get `Overloaded` at once.
 
-use quorate_core::config::Config;
-use quorate_core::entry::Membership;
-use quorate_core::raft::Raft;
-use quorate_core::stored::Stored;
-use quorate_core::types::NodeId;
+use quorate_raft::config::Config;
+use quorate_raft::entry::Membership;
+use quorate_raft::raft::Raft;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::NodeId;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{Answered, Effect};
 use quorate_replica::error::{Fate, ProposeError};

@@ -1,12 +1,12 @@
 //! Proposals at one replica: which are accepted, how they get to the leader, and how they are answered.
 
 use bytes::Bytes;
-use quorate_core::config::Config;
-use quorate_core::entry::{Entry, HardState, Membership, Payload};
-use quorate_core::message::Message;
-use quorate_core::status::Role;
-use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::config::Config;
+use quorate_raft::entry::{Entry, HardState, Membership, Payload};
+use quorate_raft::message::Message;
+use quorate_raft::status::Role;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::Answered;
 use quorate_replica::error::{Fate, ProposeError};

@@ -1,7 +1,7 @@
 //! Reads at one replica: what they wait for, their answers, and their limits.
 
-use quorate_core::types::Index;
-use quorate_core::types::NodeId;
+use quorate_raft::types::Index;
+use quorate_raft::types::NodeId;
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
 use quorate_replica::input::Ticket;

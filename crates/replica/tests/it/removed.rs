@@ -1,10 +1,10 @@
 //! Tests of a node that was removed from the cluster. No leader will ever answer this node, so calls to it must fail at once, not after a timeout.
 
-use quorate_core::config::Config;
-use quorate_core::entry::Membership;
-use quorate_core::raft::Raft;
-use quorate_core::stored::Stored;
-use quorate_core::types::NodeId;
+use quorate_raft::config::Config;
+use quorate_raft::entry::Membership;
+use quorate_raft::raft::Raft;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::NodeId;
 use quorate_replica::cluster::{ClusterError, ClusterRequest};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{Answered, Effect};

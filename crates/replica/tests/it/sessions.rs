@@ -2,9 +2,9 @@
 //! alone.
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::level::Level;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::applier::Applier;
 use quorate_replica::effect::{ApplyBatch, Outcome, Waiting};
 use quorate_replica::error::{Fate, ProposeError};
@@ -103,7 +103,7 @@ impl Script {
         };
         let index = self.applier.applied().index.next();
         let entry = Entry {
-            id: EntryId { term: quorate_core::types::Term(1), index },
+            id: EntryId { term: quorate_raft::types::Term(1), index },
             timestamp_ms,
             uptime_ms,
             payload: Payload::Command(

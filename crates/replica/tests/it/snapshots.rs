@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::entry::Membership;
-use quorate_core::level::Level;
-use quorate_core::message::Message;
-use quorate_core::snapshot::{SnapshotMeta, SnapshotName};
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::entry::Membership;
+use quorate_raft::level::Level;
+use quorate_raft::message::Message;
+use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
+use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::Effect;
 use quorate_replica::input::{Input, Piece};

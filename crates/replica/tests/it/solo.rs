@@ -1,14 +1,14 @@
 //! One replica that a test drives by hand.
 
 use bytes::Bytes;
-use quorate_core::config::Config;
-use quorate_core::entry::Membership;
-use quorate_core::level::Level;
-use quorate_core::message::{Envelope, Message, Standing};
-use quorate_core::raft::Raft;
-use quorate_core::ready::{Durable, Fact};
-use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::config::Config;
+use quorate_raft::entry::Membership;
+use quorate_raft::level::Level;
+use quorate_raft::message::{Envelope, Message, Standing};
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{Durable, Fact};
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::applier::Applier;
 use quorate_replica::cluster::ClusterOutcome;
 use quorate_replica::config::ReplicaConfig;

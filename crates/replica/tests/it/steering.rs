@@ -1,9 +1,9 @@
 //! Requests of operators: the leader carries them out, and each is answered exactly once.
 
-use quorate_core::level::Level;
-use quorate_core::membership::{Change, ClusterRefusal};
-use quorate_core::message::{Ground, Message};
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::level::Level;
+use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::message::{Ground, Message};
+use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::cluster::{ClusterError, ClusterOutcome, ClusterRequest};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};

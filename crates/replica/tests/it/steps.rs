@@ -1,8 +1,8 @@
 //! The recorded steps of a proposal, for callers that ask for them.
 
 use bytes::Bytes;
-use quorate_core::message::Message;
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::message::Message;
+use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::effect::Answered;
 use quorate_replica::explain::{LeaderTrace, Step, StepKind};
 use quorate_replica::input::{Input, Ticket};

@@ -2,10 +2,10 @@
 //! applies the entry.
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::level::Level;
-use quorate_core::message::Message;
-use quorate_core::types::{EntryId, Index};
+use quorate_raft::entry::{Entry, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::message::Message;
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::applier::Applier;
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::effect::ApplyBatch;

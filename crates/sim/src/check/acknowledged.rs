@@ -2,8 +2,8 @@
 //! id of the follower's last acknowledged entry. A follower that lacks this entry learns that it runs on an older copy of its
 //! disk. The records let the simulator predict such warnings without asking the code under test.
 
-use quorate_core::message::Message;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::message::Message;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use super::by_node::ByNode;
 use super::log_matching::position;

@@ -1,8 +1,8 @@
 //! State-machine safety (thesis figure 3.2): every node applies the committed entries, each once, in order, and none before
 //! it is on the node's own disk; and equal entries make equal states.
 
-use quorate_core::entry::Entry;
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::entry::Entry;
+use quorate_raft::types::{EntryId, Index, NodeId};
 
 use super::by_node::ByNode;
 use super::commit::Commits;

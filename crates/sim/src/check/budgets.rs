@@ -1,8 +1,8 @@
 //! Checks after each turn that a node's uncommitted, in-flight and pending bytes stay within their limits, even with fast clients, a
 //! slow disk or slow peers.
 
-use quorate_core::status::Role;
-use quorate_core::types::{NodeId, Term};
+use quorate_raft::status::Role;
+use quorate_raft::types::{NodeId, Term};
 use quorate_replica::replica::Replica;
 
 use super::by_node::ByNode;

@@ -1,6 +1,6 @@
 //! A map from node id to a check's data. Node ids are small and every event needs a look-up, so the map is a vector indexed by id.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 /// A map from node id to a value, stored as a vector.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! The check for calm runs, in which followers go down for a while, a minority wrongly suspects the leader, and operators transfer the leadership, but nothing else fails. The
 //! leader always has a quorum, so it must stay until a transfer, and clients must be able to write all the time.
 
-use quorate_core::types::Index;
+use quorate_raft::types::Index;
 
 use super::violation::Violation;
 

@@ -1,9 +1,9 @@
 //! Leader completeness, leader append-only, and what "committed" promises (thesis 3.6, figure 3.2): a committed entry is durable on a
 //! quorum, is in the log of every later leader, and is never truncated from a log.
 
-use quorate_core::entry::{Entry, Membership};
-use quorate_core::ready::Write;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::entry::{Entry, Membership};
+use quorate_raft::ready::Write;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use super::by_node::ByNode;
 use super::log_matching::{Logs, last_index, position};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::message::{Envelope, Message};
-use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Index};
+use quorate_raft::message::{Envelope, Message};
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index};
 
 use super::violation::Violation;
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::types::{NodeId, Term};
+use quorate_raft::types::{NodeId, Term};
 
 use super::violation::Violation;
 

@@ -1,6 +1,6 @@
 //! Checks that a leader with a full disk steps down within two election timeouts.
 
-use quorate_core::types::{NodeId, Term};
+use quorate_raft::types::{NodeId, Term};
 
 use super::by_node::ByNode;
 use super::violation::Violation;

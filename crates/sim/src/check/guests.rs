@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::types::{Index, NodeId};
+use quorate_raft::types::{Index, NodeId};
 
 use super::violation::Violation;
 use crate::guest::{Guest, Invitation, STATE_SHOWN_BYTES_MAX, Told};

@@ -1,11 +1,11 @@
 //! A declared machine `jobs` that uses the features of definitions, and a simple reference model of it. Clients create, move, take,
 //! delete and migrate a few jobs. The model gets the same commands in log order, and must produce the same answers and jobs.
 
-use quorate_core::types::Index;
 use quorate_machine::{
     Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, Place, Proposal, Registry, Reply, Take,
     Wish, parse,
 };
+use quorate_raft::types::Index;
 
 use super::violation::Violation;
 use crate::rng::Rng;

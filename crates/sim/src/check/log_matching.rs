@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
-use quorate_core::entry::{Entry, HardState, Payload};
-use quorate_core::message::{Envelope, Message};
-use quorate_core::ready::Write;
-use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Index, NodeId, Term, WriteNumber};
+use quorate_raft::entry::{Entry, HardState, Payload};
+use quorate_raft::message::{Envelope, Message};
+use quorate_raft::ready::Write;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
 use super::by_node::{ByNode, aside};
 use super::damage::Damage;

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::config::Config;
-use quorate_core::entry::{Entry, Membership};
-use quorate_core::types::{EntryId, NodeId, Term};
+use quorate_raft::config::Config;
+use quorate_raft::entry::{Entry, Membership};
+use quorate_raft::types::{EntryId, NodeId, Term};
 
 use super::violation::{Seen, Violation};
 

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::ready::Write;
-use quorate_core::types::{EntryId, NodeId, Term};
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::ready::Write;
+use quorate_raft::types::{EntryId, NodeId, Term};
 
 use super::by_node::ByNode;
 use super::log_matching::position;

@@ -28,12 +28,12 @@ mod violation;
 
 use std::collections::BTreeSet;
 
-use quorate_core::entry::Entry;
-use quorate_core::message::{Envelope, Message};
-use quorate_core::ready::Write;
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::stored::Stored;
-use quorate_core::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
+use quorate_raft::entry::Entry;
+use quorate_raft::message::{Envelope, Message};
+use quorate_raft::ready::Write;
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 
 use self::acknowledged::Acknowledged;
 use self::applied::Applied;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::{ClusterId, EntryId, Index, NodeId, Term};
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 
 use super::violation::Violation;
 

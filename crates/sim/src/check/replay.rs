@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use quorate_core::entry::Entry;
-use quorate_core::level::Level;
-use quorate_core::types::{Index, NodeId};
+use quorate_raft::entry::Entry;
+use quorate_raft::level::Level;
+use quorate_raft::types::{Index, NodeId};
 use quorate_replica::applier::Applier;
 use quorate_replica::effect::ApplyBatch;
 use quorate_replica::session::SessionLimits;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::entry::Membership;
-use quorate_core::types::{NodeId, Term};
+use quorate_raft::entry::Membership;
+use quorate_raft::types::{NodeId, Term};
 
 use super::by_node::ByNode;
 use super::members::is_quorum;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_core::types::{Index, NodeId, Term};
+use quorate_raft::types::{Index, NodeId, Term};
 
 /// A rule that did not hold.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -26,8 +26,8 @@
 //! A test checks these rules against the Raft core, in all states of small clusters: a dead message must change nothing, and the response to it must
 //! be dead. The rules can be disabled for a run of the model checker.
 
-use quorate_core::message::{Envelope, Message};
-use quorate_core::status::Role;
+use quorate_raft::message::{Envelope, Message};
+use quorate_raft::status::Role;
 
 use crate::explore::facts::Facts;
 

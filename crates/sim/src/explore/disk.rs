@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_core::entry::{Entry, HardState, Payload};
-use quorate_core::message::Envelope;
-use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Term, WriteNumber};
+use quorate_raft::entry::{Entry, HardState, Payload};
+use quorate_raft::message::Envelope;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Term, WriteNumber};
 
 use crate::explore::snapshot::Snapshot;
 

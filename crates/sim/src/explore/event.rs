@@ -1,7 +1,7 @@
 //! The events that the explorer can apply to one node.
 
-use quorate_core::message::Envelope;
-use quorate_core::types::NodeId;
+use quorate_raft::message::Envelope;
+use quorate_raft::types::NodeId;
 
 use crate::explore::snapshot::Snapshot;
 use crate::explore::world::Wish;

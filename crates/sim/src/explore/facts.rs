@@ -1,6 +1,6 @@
 //! A summary of a node state (term, role, log and more) for the safety checks. It is computed once for each distinct node state.
 
-use quorate_core::status::Role;
+use quorate_raft::status::Role;
 
 /// A summary of one node's state (term, role, log and more). The model checker uses it to check the safety rules.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -6,15 +6,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::config::{Config, SEED_WITHOUT_CHANCE};
-use quorate_core::entry::{Entry, HardState, Membership};
-use quorate_core::invariants;
-use quorate_core::level::Level;
-use quorate_core::message::Envelope;
-use quorate_core::raft::Raft;
-use quorate_core::ready::{Durable, Fact, Input, Write};
-use quorate_core::status::Role;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::config::{Config, SEED_WITHOUT_CHANCE};
+use quorate_raft::entry::{Entry, HardState, Membership};
+use quorate_raft::invariants;
+use quorate_raft::level::Level;
+use quorate_raft::message::Envelope;
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{Durable, Fact, Input, Write};
+use quorate_raft::status::Role;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use crate::explore::disk::{Disk, Pending, sort};
 use crate::explore::event::Event;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::types::{Index, Term};
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::types::{Index, Term};
 
 /// The newest membership of a log with its index: it is in force, committed or not.
 pub(super) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {

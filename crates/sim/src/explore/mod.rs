@@ -1,7 +1,7 @@
 //! The explorer, a model checker: a breadth-first search over every state that a small cluster of real Raft cores can reach.
 //!
 //! A state consists of all nodes with their disks, the messages in flight, and the number of faults still allowed. The search tries every possible
-//! action in each state. The nodes are the production [`quorate_core::raft::Raft`]; only the disk and the network are modelled. Node states and
+//! action in each state. The nodes are the production [`quorate_raft::raft::Raft`]; only the disk and the network are modelled. Node states and
 //! messages are interned, so a cluster state is only a few ids ([`state`]). The effect of an event on a node state is cached.
 //!
 //! # Equal states

@@ -1,7 +1,7 @@
 //! The possible actions in a cluster state, and their successor states. `parts.rs` resolves the ids in a state, and `outcomes.rs`
 //! computes the effect of an event on a node.
 
-use quorate_core::status::Role;
+use quorate_raft::status::Role;
 
 use crate::check::Violation;
 use crate::explore::action::{Action, spend};

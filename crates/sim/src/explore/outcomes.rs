@@ -1,7 +1,7 @@
 //! A cache of the effect of each event on each node state. The real core computes the effect once, and the node's invariants are
 //! checked then. Later uses look it up.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use crate::check::Violation;
 use crate::explore::action::Action;

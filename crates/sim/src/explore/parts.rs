@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::entry::{Entry, Membership};
-use quorate_core::message::Envelope;
-use quorate_core::types::NodeId;
+use quorate_raft::entry::{Entry, Membership};
+use quorate_raft::message::Envelope;
+use quorate_raft::types::NodeId;
 
 use crate::explore::dead::Address;
 use crate::explore::facts::{Facts, May};

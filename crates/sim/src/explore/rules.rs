@@ -1,6 +1,6 @@
 //! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `local.rs` checks the invariants of a single node.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use crate::check::Violation;
 use crate::check::members::is_quorum;

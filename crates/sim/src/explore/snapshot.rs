@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_core::entry::Entry;
-use quorate_core::level::Level;
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::types::{EntryId, Term};
+use quorate_raft::entry::Entry;
+use quorate_raft::level::Level;
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::types::{EntryId, Term};
 
 use crate::explore::members;
 

@@ -1,7 +1,7 @@
 //! The initial state of a search. Some rules matter only with five nodes and several terms, which is too many steps from an empty
 //! cluster. So a search may begin after a scripted scenario, which runs on the real nodes with all checks.
 
-use quorate_core::status::Role;
+use quorate_raft::status::Role;
 
 use crate::explore::action::Action;
 use crate::explore::local::Local;

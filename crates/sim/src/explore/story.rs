@@ -1,7 +1,7 @@
 //! Formats the path to a broken rule as text, step by step.
 
-use quorate_core::message::{Envelope, Message};
-use quorate_core::types::EntryId;
+use quorate_raft::message::{Envelope, Message};
+use quorate_raft::types::EntryId;
 
 use crate::check::Violation;
 use crate::explore::action::Action;

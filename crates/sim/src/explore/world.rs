@@ -1,8 +1,8 @@
 //! The fixed settings of the cluster that the model checker explores: its nodes, their connections, and the requests that operators may make.
 
-use quorate_core::entry::Membership;
-use quorate_core::membership::Change;
-use quorate_core::types::NodeId;
+use quorate_raft::entry::Membership;
+use quorate_raft::membership::Change;
+use quorate_raft::types::NodeId;
 
 /// The fixed settings of the explored cluster: its nodes, the behaviour of its messages, and the allowed membership changes.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]

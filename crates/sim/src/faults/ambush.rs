@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 use quorate_replica::cluster::ClusterRequest;
 
 use crate::clock::TICK_US;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::level::Level;
-use quorate_core::membership::Change;
-use quorate_core::message::{Envelope, Ground, Message, Standing};
-use quorate_core::snapshot::SnapshotName;
-use quorate_core::status::Status;
-use quorate_core::types::{EntryId, Index, NodeId, Term};
+use quorate_raft::entry::{Entry, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::membership::Change;
+use quorate_raft::message::{Envelope, Ground, Message, Standing};
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::status::Status;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::divergence::{STATE_MARK_EVERY, StateMark};
 use quorate_replica::effect::Answered;

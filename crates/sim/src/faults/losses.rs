@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::stored::Stored;
-use quorate_core::types::{EntryId, Index, NodeId};
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index, NodeId};
 
 use super::Faults;
 use crate::disk::SimDisk;

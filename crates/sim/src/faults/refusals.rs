@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use super::Faults;
 use crate::clock::TICK_US;

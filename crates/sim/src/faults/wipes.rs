@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use super::class::{CLASSES, Class};
 use super::may_damage;

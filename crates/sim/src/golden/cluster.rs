@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quorate_core::config::Config;
-use quorate_core::entry::{Entry, Membership, Payload};
-use quorate_core::invariants;
-use quorate_core::membership::ClusterRefusal;
-use quorate_core::raft::Raft;
-use quorate_core::ready::{ClusterEnd, Fact, FetchFor, Input, Ready, Write};
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::status::Role;
-use quorate_core::types::{EntryId, Index, NodeId};
-use quorate_log::{Content, Log, LogError, SnapshotFile};
+use quorate_raft::config::Config;
+use quorate_raft::entry::{Entry, Membership, Payload};
+use quorate_raft::invariants;
+use quorate_raft::membership::ClusterRefusal;
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{ClusterEnd, Fact, FetchFor, Input, Ready, Write};
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::status::Role;
+use quorate_raft::types::{EntryId, Index, NodeId};
+use quorate_wal::{Content, Log, LogError, SnapshotFile};
 
 use super::wire::{Filter, Flying, Wire, describe, describe_entries};
 use crate::check::{Checks, Seen, Violation};

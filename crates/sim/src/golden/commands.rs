@@ -1,10 +1,10 @@
 //! Parses and executes the commands of a golden script.
 
 use bytes::Bytes;
-use quorate_core::config::Config;
-use quorate_core::membership::Change;
-use quorate_core::ready::Input;
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::config::Config;
+use quorate_raft::membership::Change;
+use quorate_raft::ready::Input;
+use quorate_raft::types::{EntryId, NodeId};
 
 use super::cluster::Cluster;
 use super::wire::{Filter, Treatment};

@@ -1,8 +1,8 @@
 //! Commands for scripted test scenarios (golden scripts). These commands damage or replace the disk of a stopped node. The production log code
 //! detects the damage when the node restarts.
 
-use quorate_core::types::{EntryId, NodeId};
-use quorate_log::SnapshotFile;
+use quorate_raft::types::{EntryId, NodeId};
+use quorate_wal::SnapshotFile;
 
 use super::cluster::{Cluster, Node};
 use crate::rng::Rng;

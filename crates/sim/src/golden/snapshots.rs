@@ -1,11 +1,11 @@
 //! Snapshot commands for scripted test scenarios (golden scripts). A node takes, fetches or installs a snapshot only when the script says so. The
 //! snapshots contain no application state. The snapshot files, the log and the protocol use the production code.
 
-use quorate_core::level::Level;
-use quorate_core::ready::Input;
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::types::NodeId;
-use quorate_log::{Incoming, LogError, SnapshotFile, SnapshotWriter};
+use quorate_raft::level::Level;
+use quorate_raft::ready::Input;
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::types::NodeId;
+use quorate_wal::{Incoming, LogError, SnapshotFile, SnapshotWriter};
 
 use super::cluster::{Applied, Cluster, broken};
 use crate::store;

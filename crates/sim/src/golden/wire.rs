@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::message::{Envelope, Ground, Message};
-use quorate_core::types::{EntryId, NodeId};
+use quorate_raft::entry::{Entry, Payload};
+use quorate_raft::message::{Envelope, Ground, Message};
+use quorate_raft::types::{EntryId, NodeId};
 
 /// All messages under way.
 #[derive(Debug, Default)]

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::bootstrap::{Bootstrap, BootstrapConfig, Probe, ProbeReply};
-use quorate_core::types::NodeId;
-use quorate_log::{DataDir, LogError, NodeRecord};
+use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, Probe, ProbeReply};
+use quorate_raft::types::NodeId;
+use quorate_wal::{DataDir, LogError, NodeRecord};
 
 use super::{Member, STOPPED_PAUSE_US};
 use crate::check::Violation;

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use super::{DiskCopy, Member, STOPPED_PAUSE_US, Store};
 use crate::check::Violation;

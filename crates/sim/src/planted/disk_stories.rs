@@ -6,15 +6,15 @@ use std::panic::catch_unwind;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, HardState, Membership, Payload};
-use quorate_core::level::Level;
-use quorate_core::snapshot::SnapshotMeta;
-use quorate_core::types::{ClusterId, EntryId, GroupId, Index, NodeId, Term, WriteNumber};
-use quorate_log::{
-    Content, DataDir, Incoming, Log, LogError, LogOptions, SnapshotFile, SnapshotOptions, SnapshotWriter,
-};
+use quorate_raft::entry::{Entry, HardState, Membership, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::types::{ClusterId, EntryId, GroupId, Index, NodeId, Term, WriteNumber};
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
+use quorate_wal::{
+    Content, DataDir, Incoming, Log, LogError, LogOptions, SnapshotFile, SnapshotOptions, SnapshotWriter,
+};
 
 /// A disk scenario: its name, and a function that returns true if the scenario passes.
 type Story = (&'static str, fn() -> bool);

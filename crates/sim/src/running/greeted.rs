@@ -2,13 +2,13 @@
 //! heartbeat. The simulator records these warnings.
 //!
 //! After a warning, the node must notice that it has lost data. Without a warning, the node may vote, but only after it has waited for its peers
-//! (`crates/core/src/behind.rs`).
+//! (`crates/raft/src/behind.rs`).
 
 use std::collections::BTreeSet;
 
-use quorate_core::message::Message;
-use quorate_core::raft::Raft;
-use quorate_core::types::{EntryId, NodeId, Term};
+use quorate_raft::message::Message;
+use quorate_raft::raft::Raft;
+use quorate_raft::types::{EntryId, NodeId, Term};
 use quorate_replica::input::Input;
 use quorate_replica::peer_message::PeerMessage;
 

@@ -1,9 +1,9 @@
 //! The handshakes of a simulated node. Nodes exchange incarnations and start numbers, and a node learns whether its own start is outdated.
 
-use quorate_core::bootstrap::ClusterRecord;
-use quorate_core::types::StartId;
-use quorate_log::{LogError, PeerClaim};
+use quorate_raft::bootstrap::ClusterRecord;
+use quorate_raft::types::StartId;
 use quorate_replica::input::Input;
+use quorate_wal::{LogError, PeerClaim};
 
 use super::Running;
 use crate::event::Event;

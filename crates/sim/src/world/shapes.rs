@@ -2,7 +2,7 @@
 //! change the leader all the time (Omni-Paxos, EuroSys 2023). Each run puts the cluster under load, cuts some links, and waits for the first commit
 //! of a new entry.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 
 use crate::check::Violation;
 use crate::clock::TICK_US;

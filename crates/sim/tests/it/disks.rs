@@ -2,9 +2,9 @@
 
 use std::io::ErrorKind;
 
-use quorate_log::disk::Disk;
 use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
+use quorate_wal::disk::Disk;
 
 const SECTOR: usize = 512;
 

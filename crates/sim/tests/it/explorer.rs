@@ -205,7 +205,7 @@ fn a_table_of_fingerprints_knows_what_it_has_seen_and_keeps_its_bound() {
 
 #[cfg(feature = "planted")]
 mod planted {
-    use quorate_core::planted::{Bug, plant};
+    use quorate_raft::planted::{Bug, plant};
     use quorate_sim::explore::model::Bounds;
     use quorate_sim::explore::search::{Ended, Search};
     use quorate_sim::explore::state::Budgets;

@@ -2,7 +2,7 @@
 //! Run them with `cargo test --release -p quorate-sim --features planted --test it gaps`.
 #![cfg(feature = "planted")]
 
-use quorate_core::planted::{Bug, plant};
+use quorate_raft::planted::{Bug, plant};
 use quorate_sim::ended::{Ended, attempt};
 use quorate_sim::faults::class::{CLASSES, Class};
 use quorate_sim::profile::{Faults, Limits, Profile, SECOND_US};

@@ -1,6 +1,6 @@
 //! Tests of the simulated network: cut links carry nothing, healthy links lose nothing.
 
-use quorate_core::types::NodeId;
+use quorate_raft::types::NodeId;
 use quorate_sim::event::Life;
 use quorate_sim::network::{Arrivals, MessageKind, Network, NetworkOptions, Parcel};
 use quorate_sim::rng::Rng;

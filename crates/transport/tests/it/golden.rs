@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
+use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{Answer, Hello, Identity, Lane, Refusal, RefusalCode, Shown, Welcome};
 
 use crate::support::{bytes_of, frame};

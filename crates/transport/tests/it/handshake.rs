@@ -1,7 +1,7 @@
 //! Tests the encoding and decoding of handshake messages, and which connecting nodes a handshake accepts or refuses.
 
-use quorate_core::bootstrap::{ClusterRecord, Probe, ProbeReply};
-use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
+use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
+use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
     Answer, HandshakeError, Hello, Identity, Lane, Refusal, RefusalCode, Shown, WIRE_VERSION_MAX, Welcome,
 };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_core::types::{ClusterId, NodeId};
+use quorate_raft::types::{ClusterId, NodeId};
 use quorate_transport::{Answer, Hello, Identity, RefusalCode, SendError, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

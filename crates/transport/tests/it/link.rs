@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::types::ClusterId;
+use quorate_raft::types::ClusterId;
 use quorate_transport::{Identity, LinkEvent, SendError, TransportConfig};
 use tokio::net::TcpListener;
 

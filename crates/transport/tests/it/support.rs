@@ -7,8 +7,8 @@ use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::bootstrap::{Bootstrap, ClusterRecord};
-use quorate_core::types::{ClusterId, GroupId, NodeId, StartId};
+use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
+use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
     Answer, Endpoint, Frame, Hello, Identity, Inbound, Lane, Link, LinkEvent, LinkStatus, Listener,
     ListenerHandle, PeerFault, SharedBootstrap, Shown, TransportConfig, WIRE_VERSION_MAX, WIRE_VERSION_MIN,

@@ -1,7 +1,7 @@
 //! Checks that reads are linearizable (thesis 6.4). The log gives the order of the writes, so the check only compares log indexes. A read must see
 //! every write that was acknowledged before the read began. It must also see a state at least as new as that of every read that had returned by then.
 
-use quorate_core::types::Index;
+use quorate_raft::types::Index;
 
 use crate::check::violation::Violation;
 

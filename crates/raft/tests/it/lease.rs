@@ -1,0 +1,338 @@
+//! Leases for reads (thesis 6.4.1): when a leader may answer without a round, and the promises of the voters. The tests set the clock of
+//! each node, in milliseconds.
+
+use quorate_raft::config::{Config, LeaseConfig};
+use quorate_raft::entry::{Entry, HardState, Membership};
+use quorate_raft::membership::Change;
+use quorate_raft::message::{Ground, Message};
+use quorate_raft::ready::{Fact, Input};
+use quorate_raft::status::Role;
+use quorate_raft::types::{EntryId, Index, Term};
+
+use crate::cluster::{Cluster, id, small_config};
+
+/// The length of a follower's lease promise. The leader's lease (`LEASE_MS`) is shorter: it allows for 25 percent clock drift and a 1 ms margin.
+const PROMISE_MS: u64 = 100;
+const LEASE_MS: u64 = 79;
+const DRIFT: u64 = 25;
+
+fn config(node: u64, leases: bool) -> Config {
+    let config = Config { donation: true, ..small_config(node) };
+    if leases { config.with_lease(PROMISE_MS * 1_000, DRIFT) } else { config }
+}
+
+/// A cluster at time 0 in which the nodes in `with` have leases.
+fn cluster_of(count: u64, with: &[u64]) -> Cluster {
+    let bootstrap = vec![Entry::bootstrap(Membership::of_voters((1..=count).map(id)))];
+    let mut cluster = Cluster::of_logs(
+        (1..=count).map(|node| (config(node, with.contains(&node)), HardState::default(), bootstrap.clone())),
+    );
+    clocks(&mut cluster, 0);
+    cluster
+}
+
+fn clock(cluster: &mut Cluster, number: u64, ms: u64) {
+    cluster.step(number, Input::Clock { monotonic_us: ms * 1_000 });
+}
+
+fn clocks(cluster: &mut Cluster, ms: u64) {
+    for number in cluster.numbers() {
+        clock(cluster, number, ms);
+    }
+}
+
+/// Three nodes at time 1,000 ms. Node 1 leads, its no-op is committed everywhere, and its last round was sent and answered at that time.
+fn led_by_one() -> Cluster {
+    let mut cluster = cluster_of(3, &[1, 2, 3]);
+    clocks(&mut cluster, 1_000);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster
+}
+
+/// Whether a read at node 1 is answered in the turn in which it arrives.
+fn is_leased(cluster: &mut Cluster, ms: u64) -> bool {
+    clock(cluster, 1, ms);
+    let before = cluster.node(1).leased.len();
+    let ticket = cluster.next_ticket();
+    cluster.step(1, Input::ReadIndex { ticket });
+    cluster.network.clear();
+    cluster.node(1).leased.len() > before
+}
+
+#[test]
+fn s6_4_1_a_read_is_answered_at_once_until_the_lease_ends_and_then_by_a_round() {
+    let mut cluster = led_by_one();
+    assert!(is_leased(&mut cluster, 1_000));
+    assert!(is_leased(&mut cluster, 1_000 + LEASE_MS - 1));
+    assert!(!is_leased(&mut cluster, 1_000 + LEASE_MS));
+    clocks(&mut cluster, 1_200);
+    cluster.step(1, Input::ReadIndex { ticket: 1 });
+    assert_eq!(cluster.network.len(), 2, "it waits for a round");
+    cluster.settle();
+    assert_eq!(cluster.node(1).reads.last(), Some(&(1, Index(2))));
+    assert!(is_leased(&mut cluster, 1_200 + LEASE_MS - 1), "the round of a read brings a lease as well");
+}
+
+/// The lease starts when the heartbeat is sent, not when the response arrives: the peer's promise may have begun at any time in between.
+#[test]
+fn s6_4_1_the_lease_is_counted_from_the_sending_of_the_round() {
+    let mut cluster = led_by_one();
+    clocks(&mut cluster, 2_000);
+    cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
+    let sent = cluster.sent();
+    clocks(&mut cluster, 2_050);
+    cluster.network.extend(sent);
+    cluster.settle();
+    assert!(is_leased(&mut cluster, 2_000 + LEASE_MS - 1));
+    assert!(!is_leased(&mut cluster, 2_000 + LEASE_MS));
+}
+
+/// A peer promises not to vote for a certain time, but its clock may run faster than the leader's clock. So the leader's lease must be shorter than
+/// the promised time.
+///
+/// The planted bug `LeaseIgnoresDrift` breaks this rule.
+#[test]
+fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
+    let lease_us =
+        |percent| LeaseConfig { promise_us: 0, clock_drift_max_percent: percent }.lease_us(1_000_000);
+    assert_eq!(lease_us(1), 989_099);
+    assert_eq!(lease_us(10), 908_090);
+    assert_eq!(lease_us(100), 499_000);
+    let verdict = |promise_us, percent| small_config(1).with_lease(promise_us, percent).validate().is_ok();
+    assert!(verdict(100_000, 10) && verdict(100_000, 100));
+    assert!(!verdict(100_000, 0), "no two clocks run alike");
+    assert!(!verdict(100_000, 101));
+    assert!(!verdict(1_000, 10), "nothing is left of so short a promise");
+    assert!(!verdict(u64::MAX, 10));
+}
+
+/// A leader does not know the newest commit index until it has committed an entry of its own term, so until then it answers no read, even with a
+/// valid lease. Known bug T54; catches the planted bug `ReadBeforeOwnCommit`.
+#[test]
+fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
+    let mut cluster = led_by_one();
+    clocks(&mut cluster, 2_000);
+    cluster.slow_disks = [id(1), id(3)].into();
+    cluster.step(2, Input::Campaign);
+    cluster.settle();
+    for node in [1, 3] {
+        cluster.persist(node, 9);
+    }
+    cluster.settle();
+    assert_eq!(cluster.raft(2).role(), Role::Leader);
+    cluster.tick(4);
+    assert!(cluster.raft(2).lease_left_us().is_some(), "its rounds are answered");
+    cluster.step(2, Input::ReadIndex { ticket: 1 });
+    cluster.settle();
+    assert_eq!((cluster.node(2).leased.len(), cluster.node(2).reads.len()), (0, 0));
+    cluster.slow_disks.clear();
+    cluster.persist(3, 9);
+    cluster.settle();
+    assert_eq!(cluster.node(2).leased, [(1, cluster.raft(2).commit_index())]);
+}
+
+/// A node neither votes nor campaigns until its lease promise ends by the monotonic clock (thesis 4.2.3). This holds even if its election timer fires
+/// early, or an operator requests an election.
+#[test]
+fn s6_4_1_whoever_heard_a_leader_takes_part_in_no_election_until_its_promise_is_over() {
+    for (ms, is_free) in [(1_000 + PROMISE_MS - 1, false), (1_000 + PROMISE_MS, true)] {
+        let mut cluster = led_by_one();
+        cluster.cut(1);
+        clocks(&mut cluster, ms);
+        cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
+        let stands = cluster.node(2).facts.contains(&Fact::PreCampaign(Term(2)));
+        assert_eq!(stands, is_free, "by the election timer at {ms}");
+
+        let mut cluster = led_by_one();
+        cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
+        clock(&mut cluster, 2, ms);
+        let last = EntryId::new(1, 2);
+        let answers = cluster.ask(3, 2, 2, Message::PreVoteRequest { last, two_voters: false });
+        assert_eq!(answers[0].message, Message::PreVoteResponse { granted: is_free });
+        for ground in [Ground::Silence, Ground::Operator] {
+            let answers = cluster.ask(3, 2, 2, Message::VoteRequest { last, ground, two_voters: false });
+            assert_eq!(
+                answers[0].message,
+                Message::VoteResponse { granted: is_free, wall_ms: 0 },
+                "{ground:?} at {ms}"
+            );
+            assert_eq!(cluster.raft(2).term() == Term(2), is_free, "a vote that is withheld raises no term");
+        }
+
+        let mut cluster = led_by_one();
+        clock(&mut cluster, 2, ms);
+        cluster.step(2, Input::Campaign);
+        assert_eq!(cluster.raft(2).role() == Role::Candidate, is_free);
+        let withheld = Fact::VoteWithheld { from: id(2), after_start: false };
+        assert_eq!(cluster.node(2).facts.contains(&withheld), !is_free);
+    }
+}
+
+/// A restarted node does not vote for the length of a lease promise: the leader may still rely on a promise that the node forgot in the crash.
+#[test]
+fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promised() {
+    let mut cluster = led_by_one();
+    cluster.crash(2);
+    cluster.restart(2);
+    let last = EntryId::new(1, 2);
+    let ask = |cluster: &mut Cluster| {
+        let answers = cluster.ask(
+            3,
+            2,
+            2,
+            Message::VoteRequest { last, ground: Ground::Leader { round: 99 }, two_voters: false },
+        );
+        answers[0].message == Message::VoteResponse { granted: true, wall_ms: 0 }
+    };
+    assert!(!ask(&mut cluster), "it does not even know the time");
+    clock(&mut cluster, 2, 5);
+    assert!(!ask(&mut cluster));
+    assert!(cluster.node(2).facts.contains(&Fact::VoteWithheld { from: id(3), after_start: true }));
+    clock(&mut cluster, 2, 5 + PROMISE_MS - 1);
+    assert!(!ask(&mut cluster));
+    clock(&mut cluster, 2, 5 + PROMISE_MS);
+    assert!(ask(&mut cluster));
+}
+
+/// The leader's lease ends when the leader asks another node to take over. Lease promises from before that request do not restore the lease.
+///
+/// See bug R36 in docs/known-bugs.md, and the planted bug `TransferKeepsLease`.
+#[test]
+fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered() {
+    let mut cluster = led_by_one();
+    assert!(is_leased(&mut cluster, 1_010));
+    cluster.cut(2);
+    cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
+    assert!(cluster.node(1).facts.contains(&Fact::LeaseGivenUp));
+    assert!(!is_leased(&mut cluster, 1_010));
+    // There is no lease until the leadership transfer times out: during a transfer, heartbeats ask for no lease promises.
+    cluster.tick(9);
+    assert!(!is_leased(&mut cluster, 1_010));
+    cluster.tick(1);
+    assert_eq!(cluster.node(1).ended.len(), 1);
+    assert!(
+        !is_leased(&mut cluster, 1_010),
+        "the voters that heard the word are free of all that they promised"
+    );
+    cluster.heal();
+    cluster.tick(2);
+    assert!(is_leased(&mut cluster, 1_010 + LEASE_MS - 1));
+}
+
+/// The TimeoutNow of a failed leadership transfer arrives late and starts an election. Meanwhile, a voter has answered newer heartbeats, and so has
+/// promised again not to vote for another node. The voter keeps this promise.
+#[test]
+fn s6_4_1_an_old_word_to_a_successor_frees_nobody_who_heard_the_leader_since() {
+    let mut cluster = led_by_one();
+    cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
+    let word = cluster.sent().into_iter().find(|sent| matches!(sent.message, Message::TimeoutNow { .. }));
+    let word = word.expect("the peer has caught up");
+    let Message::TimeoutNow { round } = word.message else { panic!("it is the word") };
+    cluster.cuts.insert((id(1), id(2)));
+    cluster.tick(12);
+    assert!(is_leased(&mut cluster, 1_010), "node 3 has answered newer rounds");
+    // Deliver the delayed `TimeoutNow`. Node 2 has missed all heartbeats sent after that message, so it starts an election. Node 3 has received those
+    // heartbeats.
+    cluster.network.clear();
+    cluster.cuts = [(id(2), id(1))].into();
+    cluster.deliver(word);
+    assert_eq!(cluster.raft(2).role(), Role::Candidate, "it was asked, and knows of nothing newer");
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [1]);
+    let last = EntryId::new(1, 2);
+    let ground = Ground::Leader { round };
+    let answers = cluster.ask(
+        2,
+        3,
+        cluster.raft(3).term().0 + 1,
+        Message::VoteRequest { last, ground, two_voters: false },
+    );
+    assert_eq!(answers[0].message, Message::VoteResponse { granted: false, wall_ms: 0 });
+}
+
+/// A follower with leases turned off gives no promises, so its heartbeat responses do not count for the leader's lease.
+#[test]
+fn s6_4_1_only_answers_that_promise_something_count() {
+    for (with, holds) in [(&[1, 2][..], true), (&[1][..], false), (&[2, 3][..], false)] {
+        let mut cluster = cluster_of(3, with);
+        clocks(&mut cluster, 1_000);
+        cluster.elect(1);
+        cluster.tick(4);
+        assert_eq!(is_leased(&mut cluster, 1_000), holds, "leases at {with:?}");
+    }
+}
+
+/// In a joint membership a quorum of each set must have promised (thesis 4.3).
+#[test]
+fn s6_4_1_in_a_joint_membership_both_sets_must_have_promised() {
+    let mut cluster = led_by_one();
+    cluster.cut(3);
+    clocks(&mut cluster, 2_000);
+    // Nodes 1 and 2 are a quorum of three voters, but not of four. Node 4 does not exist.
+    let add = Change::Add { node: Some(id(4)), address: "n4:1".into(), voter: true, replaces: None };
+    cluster.step(1, Input::Change { ticket: 1, change: add });
+    cluster.tick(4);
+    assert!(is_leased(&mut cluster, 2_000), "a learner does not count");
+    let mut cluster = led_by_one();
+    clocks(&mut cluster, 2_000);
+    cluster.step(1, Input::Change { ticket: 1, change: Change::Remove { node: id(3) } });
+    assert!(cluster.raft(1).membership().is_joint());
+    cluster.network.clear();
+    cluster.cut(2);
+    cluster.tick(4);
+    assert!(cluster.raft(1).membership().is_joint());
+    assert!(
+        !is_leased(&mut cluster, 2_000),
+        "nodes 1 and 3 are a quorum of the old set, node 1 alone is none of the new"
+    );
+}
+
+#[test]
+fn s6_4_1_a_single_voter_needs_nobodys_promise() {
+    let mut cluster = cluster_of(1, &[1]);
+    clocks(&mut cluster, 1_000);
+    cluster.elect(1);
+    assert!(is_leased(&mut cluster, 99_000));
+}
+
+/// The leader computes its lease from the send times of heartbeat rounds, but stores only a limited number of these times. The lease must also work
+/// when the number of rounds is far above that limit.
+#[test]
+fn s6_4_1_two_thousand_rounds_in_a_lease_are_few_notes() {
+    let mut cluster = led_by_one();
+    for step in 0..2_000 {
+        clocks(&mut cluster, 3_000 + step / 20);
+        cluster.tick(2);
+    }
+    // The leader has now sent far more heartbeat rounds than it can store send times for. One more round must still extend the lease.
+    clocks(&mut cluster, 3_100);
+    cluster.tick(2);
+    assert!(is_leased(&mut cluster, 3_100 + LEASE_MS / 2));
+}
+
+#[test]
+fn a_read_by_the_lease_gets_the_present_time() {
+    let mut cluster = led_by_one();
+    clock(&mut cluster, 1, 1_050);
+    let mut raft = cluster.raft(1).clone();
+    raft.step(Input::ReadIndex { ticket: 1 });
+    let ready = raft.ready();
+    assert_eq!((ready.leased.len(), Some(ready.read_ms)), (1, raft.next_entry_ms()));
+}
+
+/// A successor that is given entries stands again in a later term, for which the transfer has not released it from its promise. (Found by the
+/// simulator with seed 1798283000001032.)
+#[test]
+fn a_successor_that_is_given_entries_keeps_its_promise() {
+    let mut cluster = led_by_one();
+    let prev = cluster.raft(2).last();
+    cluster.ask(1, 2, 1, Message::TimeoutNow { round: 99 });
+    assert_eq!(cluster.raft(2).role(), Role::Candidate);
+    cluster.cut(2);
+    cluster.propose(1, b"a");
+    let entries = cluster.raft(1).entries(prev.index.next(), prev.index.next(), usize::MAX).unwrap();
+    cluster.heal();
+    cluster.ask(1, 2, 2, Message::Donation { prev, entries });
+    assert_eq!((cluster.raft(2).last(), cluster.raft(2).role()), (cluster.raft(1).last(), Role::Follower));
+}

@@ -1,0 +1,208 @@
+//! The errors of the log, grouped by what the caller can do about them.
+
+use std::{fmt, io};
+
+use quorate_raft::snapshot::LevelTooNew;
+use quorate_raft::types::{ClusterId, NodeId, StartId};
+
+/// Why the log or its folder cannot be used. All variants except [`LogError::Full`] and [`LogError::Compacted`] are
+/// fatal for the node.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    /// The disk failed. Writes that were not durable yet may be lost. The log refuses every further call.
+    #[error("{action} {file}: {source}")]
+    Io {
+        /// The failed action, for example "cannot write".
+        action: &'static str,
+        /// The file's name within the data folder.
+        file: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The log refuses the call because an earlier write or sync failed. A later sync could succeed although data was lost (fsyncgate).
+    #[error(
+        "the log takes no more writes, because an earlier one failed: restart the node, so that it reads the true content of the disk"
+    )]
+    Poisoned,
+    /// The disk has no space for a new file: the next segment, a snapshot, or a small file that is replaced. The old
+    /// files are unchanged and the temporary file was removed. The caller may retry when there is space. Space for
+    /// hard state is reserved.
+    #[error(
+        "the disk is full: no space for {file}{}: free some space on the file system of the data folder",
+        if *.bytes == 0 { String::new() } else { format!(" ({bytes} bytes)") }
+    )]
+    Full {
+        /// The file that could not be written.
+        file: String,
+        /// The size of the file in bytes; 0 if unknown.
+        bytes: u64,
+    },
+    /// The entries were compacted after the read was planned. A snapshot covers them.
+    #[error("{file} is gone: its entries were compacted")]
+    Compacted {
+        /// The file's name within the data folder.
+        file: String,
+    },
+    /// A file is damaged: its bytes differ from the bytes that were written.
+    #[error("{file} is damaged at byte {offset}: {what}")]
+    Corrupt {
+        /// The file's name within the data folder.
+        file: String,
+        /// The offset in the file, in bytes.
+        offset: u64,
+        /// A description of the damage.
+        what: String,
+    },
+    /// The file was written by a newer version of Quorate.
+    #[error(
+        "{file} has format version {found}, this program reads up to {max}: use a newer version of the program"
+    )]
+    NewerFormat {
+        /// The file's name within the data folder.
+        file: String,
+        /// The format version of the file.
+        found: u32,
+        /// The newest format version that this binary can read.
+        max: u32,
+    },
+    /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::level_max`]. Nothing was changed.
+    #[error("{0}")]
+    LevelTooNew(LevelTooNew),
+    /// A snapshot is intact, but this binary cannot read the state in it: another release wrote it, or `restore` has a defect.
+    #[error("{file}: {what}; nothing is wrong with the disk")]
+    StateUnreadable {
+        /// The file name of the snapshot.
+        file: String,
+        /// The error message of the state machine.
+        what: String,
+    },
+    /// Another process uses the data folder.
+    #[error("the data folder is in use by another process: one folder belongs to one node")]
+    InUse,
+    /// The path of the data folder names a file.
+    #[error(
+        "the data directory is a file, not a directory: move the file away or name another data directory"
+    )]
+    NotADirectory,
+    /// The data folder cannot be created or written.
+    #[error(
+        "the data folder cannot be written: {source}: check its owner, its mode and that it is not mounted read-only"
+    )]
+    NotWritable {
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The folder or a file in it belongs to another cluster.
+    #[error("{file} belongs to cluster {found}, not to {wanted}: use the data folder of this cluster")]
+    OtherCluster {
+        /// The file's name within the data folder.
+        file: String,
+        /// The cluster that the file names.
+        found: ClusterId,
+        /// The cluster id that the caller expected to find in the file.
+        wanted: ClusterId,
+    },
+    /// The cluster of this folder lost its quorum, and a new cluster was made from the remaining folders.
+    #[error(
+        "the cluster of this data folder was given up, and cluster {by} replaces it. A vote from this folder could revive the old \
+             cluster: start this node with an empty data folder and `quorate server --join`"
+    )]
+    GivenUp {
+        /// The new cluster that has replaced the cluster of this data folder.
+        by: ClusterId,
+    },
+    /// The folder belongs to a cluster that was created with another token.
+    #[error(
+        "the data folder belongs to cluster {found}, which has another cluster token: correct the token, or use another data folder"
+    )]
+    OtherToken {
+        /// The cluster that the folder belongs to.
+        found: ClusterId,
+    },
+    /// The state in this folder was found to differ from the state of a quorum.
+    #[error(
+        "the state in this data folder has diverged from that of the other nodes. Remove the cause, then start the node with an empty data \
+             folder: it gets its data from the others"
+    )]
+    Diverged,
+    /// A peer runs on a data folder that a later incarnation has replaced.
+    #[error("node {node} runs on a data folder that was replaced")]
+    RetiredIncarnation {
+        /// The peer.
+        node: NodeId,
+    },
+    /// The folder belongs to another node of the cluster.
+    #[error(
+        "the data folder belongs to node {found}, not to {wanted}: correct the node id, or use the data folder of this node"
+    )]
+    OtherNode {
+        /// The node id that is stored in the data folder.
+        found: NodeId,
+        /// The id of the node that tried to open the data folder.
+        wanted: NodeId,
+    },
+    /// The incarnation of a peer differs from the recorded one: the peer runs on a different data folder.
+    #[error("node {node} has a different data folder (incarnation {shown:032x}) than before ({known:032x})")]
+    OtherIncarnation {
+        /// The peer whose incarnation has changed.
+        node: NodeId,
+        /// The incarnation that this node has recorded for the peer.
+        known: u128,
+        /// The incarnation that the peer sent in its handshake.
+        shown: u128,
+    },
+    /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy of the peer's data folder is in use.
+    #[error(
+        "node {node} shows start {} of its data folder, but start {} is known: the node runs on an older copy of the folder, or another \
+             process runs on a copy",
+        shown.number, known.number
+    )]
+    OlderStart {
+        /// The peer that sent an outdated `StartId`.
+        node: NodeId,
+        /// The newest `StartId` that this node has recorded for the peer.
+        known: StartId,
+        /// The `StartId` that the peer sent in its handshake.
+        shown: StartId,
+    },
+    /// The file PEERS is full.
+    #[error("the file PEERS is full: it holds {max} nodes")]
+    TooManyPeers {
+        /// The maximum number of peers that the file PEERS can hold.
+        max: usize,
+    },
+}
+
+/// Damage that does not prevent opening the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Note {
+    pub(crate) file: String,
+    pub(crate) offset: u64,
+    pub(crate) what: String,
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at byte {}: {}", self.file, self.offset, self.what)
+    }
+}
+
+impl LogError {
+    /// An [`LogError::Io`] for a failed `action` on `file`.
+    pub(crate) fn io(action: &'static str, file: &str, source: io::Error) -> LogError {
+        LogError::Io { action, file: file.to_owned(), source }
+    }
+
+    /// The error for a failed `action` that needs disk space: [`LogError::Full`] if the disk is full, else `LogError::Io`.
+    pub(crate) fn of_growing(action: &'static str, file: &str, source: io::Error) -> LogError {
+        if [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&source.kind()) {
+            return LogError::Full { file: file.to_owned(), bytes: 0 };
+        }
+        LogError::io(action, file, source)
+    }
+
+    /// A [`LogError::Corrupt`] for damage at `offset` in `file`.
+    pub(crate) fn corrupt(file: &str, offset: u64, what: impl Into<String>) -> LogError {
+        LogError::Corrupt { file: file.to_owned(), offset, what: what.into() }
+    }
+}

@@ -1,0 +1,219 @@
+//! A record: the checksummed frame around each item in a segment file, such as an entry or a hard state.
+//!
+//! ```text
+//!  0         4        8      9      12      16     24      32             40          48
+//!  ├─────────┼────────┼──────┼──────┼───────┼──────┼───────┼──────────────┼───────────┼──────┼───────┤
+//!  │ CRC-32C │ length │ kind │ zero │ group │ term │ index │ timestamp ms │ uptime ms │ body │ zeros │
+//!  └─────────┴────────┴──────┴──────┴───────┴──────┴───────┴──────────────┴───────────┴──────┴───────┘
+//! ```
+//! Numbers are little-endian. The length counts header and body; zeros pad the record to a multiple of 8 bytes. A
+//! length of zero means that the rest of the sector is empty. The checksum covers the bytes from byte 4 to the end of
+//! the body, and also the cluster id, the segment number and the offset, which are not stored. So a record that the
+//! disk wrote to a wrong place, or that an older file left there, fails its check.
+
+use bytes::{Buf, BufMut, BytesMut};
+use quorate_raft::types::{ClusterId, GroupId};
+
+/// The initial value for all checksums of one segment.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Seed(u32);
+
+impl Seed {
+    /// The checksum seed for one segment, computed from the cluster id and the segment number.
+    pub(crate) fn new(cluster: ClusterId, segment: u64) -> Seed {
+        Seed(crc32c::crc32c_append(crc32c::crc32c(&cluster.0), &segment.to_le_bytes()))
+    }
+
+    /// The checksum of a record at `offset`. `covered` is the record without its first four bytes.
+    fn checksum(self, offset: u64, covered: &[u8]) -> u32 {
+        crc32c::crc32c_append(crc32c::crc32c_append(self.0, &offset.to_le_bytes()), covered)
+    }
+}
+
+/// The kind of a record.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum RecordKind {
+    /// The first record of a batch.
+    Start = 1,
+    /// An entry without a payload.
+    Noop = 2,
+    /// An entry with a command.
+    Command = 3,
+    /// An entry with a membership.
+    Membership = 4,
+    /// Term and vote.
+    HardState = 5,
+    /// The footer: the sector that ends a batch.
+    Footer = 6,
+    /// The seal: the sector that ends a segment. It names the next segment.
+    Seal = 7,
+    /// A new copy of a no-op entry, written because the original record is damaged.
+    RepairedNoop = 8,
+    /// A new copy of a command entry, written because the original record is damaged.
+    RepairedCommand = 9,
+    /// A new copy of a membership entry, written because the original record is damaged.
+    RepairedMembership = 10,
+}
+
+impl RecordKind {
+    fn of(byte: u8) -> Option<RecordKind> {
+        const KINDS: [RecordKind; 10] = [
+            RecordKind::Start,
+            RecordKind::Noop,
+            RecordKind::Command,
+            RecordKind::Membership,
+            RecordKind::HardState,
+            RecordKind::Footer,
+            RecordKind::Seal,
+            RecordKind::RepairedNoop,
+            RecordKind::RepairedCommand,
+            RecordKind::RepairedMembership,
+        ];
+        KINDS.into_iter().find(|kind| *kind as u8 == byte)
+    }
+
+    /// Whether the record appends an entry to the log.
+    pub(crate) fn is_entry(self) -> bool {
+        matches!(self, RecordKind::Noop | RecordKind::Command | RecordKind::Membership)
+    }
+
+    /// Whether the record holds a new copy of a damaged entry.
+    pub(crate) fn is_repair(self) -> bool {
+        matches!(
+            self,
+            RecordKind::RepairedNoop | RecordKind::RepairedCommand | RecordKind::RepairedMembership
+        )
+    }
+}
+
+/// The header fields of a record. Term, index and timestamp are zero if the record holds no entry.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Head {
+    pub(crate) kind: RecordKind,
+    pub(crate) group: GroupId,
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+    pub(crate) timestamp_ms: u64,
+    pub(crate) uptime_ms: u64,
+}
+
+impl Head {
+    /// Creates the header for a record that holds no log entry, such as a hard state or a footer.
+    pub(crate) fn plain(kind: RecordKind, group: GroupId) -> Head {
+        Head { kind, group, term: 0, index: 0, timestamp_ms: 0, uptime_ms: 0 }
+    }
+}
+
+/// A record whose checksum is correct.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Record {
+    pub(crate) head: Head,
+    /// The position of the record's body in the buffer from which the record was decoded.
+    pub(crate) body: std::ops::Range<usize>,
+    /// The offset at which the next record may begin, in the buffer from which this record was decoded.
+    pub(crate) next: usize,
+}
+
+/// The result of trying to decode a record at a given offset ([`look`]).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum FoundRecord {
+    /// A record with a correct checksum.
+    Record(Record),
+    /// The rest of the sector is empty.
+    Nothing,
+    /// The given bytes end before the record does. This many bytes are needed, counted from the start of the record.
+    CutOff(usize),
+    /// The bytes at the offset are not a valid record. Holds the reason.
+    Flawed(&'static str),
+}
+
+/// Appends a record. `base` is the offset in the file at which `out` begins.
+pub(crate) fn push(out: &mut BytesMut, seed: Seed, base: u64, head: Head, body: impl FnOnce(&mut BytesMut)) {
+    let at = out.len();
+    assert!((base + at as u64).is_multiple_of(ALIGN as u64), "records stand at multiples of 8");
+    out.put_bytes(0, HEAD_LEN);
+    body(out);
+    put_head(&mut out[at..], seed, base + at as u64, head);
+    out.put_bytes(0, out.len().next_multiple_of(ALIGN) - out.len());
+}
+
+/// Writes the header of a record whose body is already in place, in `record[HEAD_LEN..]`.
+pub(crate) fn put_head(record: &mut [u8], seed: Seed, offset: u64, head: Head) {
+    let len = u32::try_from(record.len()).expect("the writer checked that entries are far below 4 GiB");
+    record[4..8].copy_from_slice(&len.to_le_bytes());
+    record[8..12].copy_from_slice(&[head.kind as u8, 0, 0, 0]);
+    record[12..16].copy_from_slice(&head.group.0.to_le_bytes());
+    record[16..24].copy_from_slice(&head.term.to_le_bytes());
+    record[24..32].copy_from_slice(&head.index.to_le_bytes());
+    record[32..40].copy_from_slice(&head.timestamp_ms.to_le_bytes());
+    record[40..48].copy_from_slice(&head.uptime_ms.to_le_bytes());
+    let checksum = seed.checksum(offset, &record[4..]);
+    record[0..4].copy_from_slice(&checksum.to_le_bytes());
+}
+
+/// Decodes the record at `at` in `bytes`. `base` is the offset in the file at which `bytes` begins. No content of
+/// `bytes` causes a panic.
+pub(crate) fn look(bytes: &[u8], at: usize, seed: Seed, base: u64) -> FoundRecord {
+    let Some(rest) = bytes.get(at..) else { return FoundRecord::CutOff(8) };
+    let Some(mut start) = rest.get(..8) else { return FoundRecord::CutOff(8) };
+    let checksum = start.get_u32_le();
+    let len = start.get_u32_le() as usize;
+    if len == 0 {
+        return if checksum == 0 {
+            FoundRecord::Nothing
+        } else {
+            FoundRecord::Flawed("a record without a length")
+        };
+    }
+    if len < HEAD_LEN {
+        return FoundRecord::Flawed("a record shorter than its header");
+    }
+    let Some(record) = rest.get(..len.next_multiple_of(ALIGN)) else {
+        return FoundRecord::CutOff(len.next_multiple_of(ALIGN));
+    };
+    if seed.checksum(base + at as u64, &record[4..len]) != checksum {
+        return FoundRecord::Flawed("the checksum does not match the bytes at this place");
+    }
+    if record[len..].iter().any(|byte| *byte != 0) {
+        return FoundRecord::Flawed("the padding after a record is not zero");
+    }
+    let Some(kind) = RecordKind::of(record[8]) else {
+        return FoundRecord::Flawed("a record of an unknown kind");
+    };
+    let mut fields = &record[12..HEAD_LEN];
+    let head = Head {
+        kind,
+        group: GroupId(fields.get_u32_le()),
+        term: fields.get_u64_le(),
+        index: fields.get_u64_le(),
+        timestamp_ms: fields.get_u64_le(),
+        uptime_ms: fields.get_u64_le(),
+    };
+    FoundRecord::Record(Record {
+        head,
+        body: at + HEAD_LEN..at + len,
+        next: at + len.next_multiple_of(ALIGN),
+    })
+}
+
+/// A quick test whether `bytes` begins like a record header of the Raft group `group`. It is used to search for the next record
+/// after a damaged one; only [`look`] verifies the checksum.
+pub(crate) fn may_begin(bytes: &[u8], group: GroupId) -> bool {
+    let Some(head) = bytes.first_chunk::<16>() else { return false };
+    RecordKind::of(head[8]).is_some() && head[9..12] == [0; 3] && head[12..] == group.0.to_le_bytes()
+}
+
+/// Whether all bytes are zero. A sector that was never written reads as zeros, because segments are created empty and
+/// recovery overwrites a torn tail with zeros.
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
+    bytes.chunks(ZEROS.len()).all(|chunk| chunk == &ZEROS[..chunk.len()])
+}
+
+/// The length of a record header in bytes.
+pub(crate) const HEAD_LEN: usize = 48;
+/// Records start at offsets that are multiples of this many bytes.
+pub(crate) const ALIGN: usize = 8;
+/// The unit that a disk writes completely or not at all, in bytes.
+pub(crate) const SECTOR: usize = 512;
+/// Zeros to compare with: comparing blocks is fast enough to check an empty segment in milliseconds.
+static ZEROS: [u8; 4096] = [0; 4096];

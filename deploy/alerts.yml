@@ -138,4 +138,4 @@ groups:
         annotations:
           summary: "A webhook has received no events for five minutes. It loses events once the feed no longer keeps them."
           cause: "The receiver is down or returns errors, the cluster was restored, or the next event is no longer kept."
-          action: "`quorate hooks list` shows the state and the error. Repair the receiver, or resume the webhook with `quorate hooks set`."
+          action: "`quorate webhooks list` shows the state and the error. Repair the receiver, or resume the webhook with `quorate webhooks set`."

@@ -6,13 +6,13 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// The system library folders. In each of them, the search for libfaketime tries the subfolders `*/faketime/` and `faketime/`.
+/// The system library directories. In each of them, the search for libfaketime tries the subdirectories `*/faketime/` and `faketime/`.
 const LIBRARIES: [&str; 3] = ["/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
 /// Fake wall clocks for the nodes of a test cluster. A test can shift the clock of each node separately.
 pub struct Clocks {
     library: PathBuf,
-    /// A folder with one file for each node, which holds the offset of the node's clock from the system clock. libfaketime
+    /// A directory with one file for each node, which holds the offset of the node's clock from the system clock. libfaketime
     /// reads the file each time the node asks for the time.
     offsets: tempfile::TempDir,
 }
@@ -59,11 +59,11 @@ impl Clocks {
     }
 }
 
-fn library_below(folder: &Path) -> Option<PathBuf> {
-    let kinds = std::fs::read_dir(folder).ok()?.filter_map(Result::ok).map(|entry| entry.path());
-    let mut folders = kinds.chain([folder.to_owned()]).map(|kind| kind.join("faketime"));
-    folders.find_map(|folder| {
-        let library = folder.join("libfaketimeMT.so.1");
+fn library_below(directory: &Path) -> Option<PathBuf> {
+    let kinds = std::fs::read_dir(directory).ok()?.filter_map(Result::ok).map(|entry| entry.path());
+    let mut directories = kinds.chain([directory.to_owned()]).map(|kind| kind.join("faketime"));
+    directories.find_map(|directory| {
+        let library = directory.join("libfaketimeMT.so.1");
         library.exists().then_some(library)
     })
 }

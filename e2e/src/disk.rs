@@ -1,4 +1,4 @@
-//! Small file systems for the data folders of test nodes. Each file system is in memory or on a loop device. On a loop device, a test can simulate a
+//! Small file systems for the data directories of test nodes. Each file system is in memory or on a loop device. On a loop device, a test can simulate a
 //! power loss. This module knows nothing of the stored files.
 
 use std::fs::File;

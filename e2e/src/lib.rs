@@ -1,4 +1,4 @@
-//! Real processes for the tests in this crate: `quorate server` and `quorate dev` on free ports and in temporary folders. Tests kill and restart them,
+//! Real processes for the tests in this crate: `quorate server` and `quorate dev` on free ports and in temporary directories. Tests kill and restart them,
 //! and cause faults of their network, processes and disks. *Knows nothing of* the rules that the tests check.
 
 pub mod browser;
@@ -42,11 +42,11 @@ pub fn quorate() -> Result<&'static Path> {
 fn build() -> Result<PathBuf> {
     // The binary of the tests is in TARGET/PROFILE/deps.
     let own = std::env::current_exe()?;
-    let profile = own.parent().and_then(Path::parent).context("a folder of the profile")?;
+    let profile = own.parent().and_then(Path::parent).context("a directory of the profile")?;
     let mut command = Command::new(env!("CARGO"));
     // Select the features that `cargo test --workspace` selects, so that its binary is up to date. `--examples` adds those of dev-dependencies.
     command.args(["build", "--quiet", "--workspace", "--bin", "quorate", "--examples", "--target-dir"]);
-    command.arg(profile.parent().context("a target folder")?);
+    command.arg(profile.parent().context("a target directory")?);
     command.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
     // Cargo sets these variables for the test. Build scripts watch them (that of `ring` does), and would run again if they were inherited.
     for (name, _) in std::env::vars_os() {
@@ -74,7 +74,7 @@ pub struct Options {
     pub network: Network,
     /// Further sections for the settings of each node.
     pub settings: &'static str,
-    /// Data folders for some nodes; the others get temporary folders.
+    /// Data directories for some nodes; the others get temporary directories.
     pub data_dirs: BTreeMap<usize, PathBuf>,
     /// Fake wall clocks for the nodes; `None` for the system clock.
     pub clocks: Option<Clocks>,
@@ -195,7 +195,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The data folder of a node.
+    /// The data directory of a node.
     pub fn data_dir(&self, node: usize) -> PathBuf {
         let given = self.options.data_dirs.get(&node).cloned();
         given.unwrap_or_else(|| self.dir.path().join(format!("n{}", node + 1)))

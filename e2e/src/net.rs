@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 /// The environment variable that is set when a test runs inside its own namespaces.
 const INSIDE: &str = "E2E_INSIDE";
 /// A test inside namespaces is killed with all its processes after this many seconds. `E2E_LONG` and `E2E_STATE_MB` extend the time.
-const TEST_SECONDS_MAX: u64 = 900;
+const MAX_TEST_SECONDS: u64 = 900;
 
 /// Whether the calling test runs inside or outside its own namespaces.
 pub enum Place {
@@ -47,7 +47,7 @@ fn unshare() -> Result<Command> {
     let mut command = Command::new("timeout");
     let asked =
         |name: &str| -> u64 { std::env::var(name).ok().and_then(|number| number.parse().ok()).unwrap_or(0) };
-    let seconds = TEST_SECONDS_MAX + 60 * asked("E2E_LONG") + 3 * asked("E2E_STATE_MB");
+    let seconds = MAX_TEST_SECONDS + 60 * asked("E2E_LONG") + 3 * asked("E2E_STATE_MB");
     command.args(["-s", "KILL", &seconds.to_string(), "unshare"]);
     if std::fs::metadata("/proc/self")?.uid() != 0 {
         command.args(["--user", "--map-root-user"]);

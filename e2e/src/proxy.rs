@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const CHUNK_BYTES: usize = 16 * 1024;
 /// How many chunks the proxy buffers for one direction of a connection. At this limit the proxy stops reading from the
 /// sender, whose buffers fill as with a slow link.
-const CHUNKS_LEN_MAX: usize = 32;
+const MAX_CHUNKS_LEN: usize = 32;
 /// How long the proxy tries to connect to its target node, which runs on the same machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -198,7 +198,7 @@ fn join(dialer: TcpStream, target: SocketAddr, there: &Arc<Wire>, back: &Arc<Wir
 
 /// Forwards one direction of a connection. One thread reads and another writes, so that reading continues while earlier bytes are delayed.
 fn pump(from: TcpStream, to: TcpStream, wire: Arc<Wire>, connection: Arc<Connection>) {
-    let (chunks, queued) = sync_channel(CHUNKS_LEN_MAX);
+    let (chunks, queued) = sync_channel(MAX_CHUNKS_LEN);
     std::thread::spawn(move || read(from, &chunks));
     std::thread::spawn(move || write(to, &queued, &wire, &connection));
 }

@@ -55,7 +55,7 @@ fn run() -> Result<bool> {
     }
 }
 
-/// The root folder of the workspace. `CARGO_MANIFEST_DIR` is read at run time, so that a binary built in another checkout
+/// The root directory of the workspace. `CARGO_MANIFEST_DIR` is read at run time, so that a binary built in another checkout
 /// still checks the current one.
 fn root() -> PathBuf {
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());

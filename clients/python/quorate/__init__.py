@@ -92,7 +92,7 @@ class Client:
     """A client of one cluster. Several threads may use it.
 
     endpoints: addresses of nodes, by default those in QUORATE_ENDPOINTS, or 127.0.0.1:7480.
-    token: by default QUORATE_TOKEN. certs: a folder with ca.crt, and perhaps tls.crt and tls.key; then connections are encrypted.
+    token: by default QUORATE_TOKEN. certs: a directory with ca.crt, and perhaps tls.crt and tls.key; then connections are encrypted.
     timeout: seconds for each call with all its attempts.
     """
 

@@ -112,7 +112,7 @@ pub fn check_principal(name: &str) -> Result<(), String> {
 
 fn check_word(text: &str) -> Result<(), &'static str> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    if !(1..=WORD_BYTES_MAX).contains(&text.len()) {
+    if !(1..=MAX_WORD_BYTES).contains(&text.len()) {
         Err("does not have 1 to 64 characters")
     } else if !text.bytes().all(fits) {
         Err("has characters other than ASCII letters, digits, `.`, `-` and `_`")
@@ -122,7 +122,7 @@ fn check_word(text: &str) -> Result<(), &'static str> {
 }
 
 /// The maximum length, in bytes, of a principal's name, of a role's name, and of the `PREFIX` in `ROLE:PREFIX`.
-const WORD_BYTES_MAX: usize = 64;
+const MAX_WORD_BYTES: usize = 64;
 
 /// The answer to `GET /v1/access`: what the caller may do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::hooks::HookState;
+use crate::webhooks::WebhookState;
 
 /// The answer to `GET /v1/cluster`: the state of each member, or the reason why it did not answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,13 +28,13 @@ pub struct ClusterStatus {
     pub failing_webhooks: Vec<FailingWebhook>,
 }
 
-/// A webhook that gets no events. Its URL and its error are only shown to operators, in `GET /v1/hooks`.
+/// A webhook that gets no events. Its URL and its error are only shown to operators, in `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FailingWebhook {
     /// The name of the webhook.
     pub name: String,
     /// `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
-    pub state: HookState,
+    pub state: WebhookState,
     /// The number of events after the webhook's position, including those that its filter skips.
     pub lag: u64,
 }
@@ -206,10 +206,10 @@ pub struct AddMember {
     pub replaces: Option<u64>,
     /// The highest feature level that the new node understands, if known. If it is below the level of the cluster, the cluster refuses the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub feature_level_max: Option<u64>,
+    pub max_feature_level: Option<u64>,
     /// The highest engine level (version of the replication rules) that the new node supports. Absent means 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub engine_level_max: Option<u64>,
+    pub max_engine_level: Option<u64>,
 }
 
 fn yes() -> bool {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailed};
-use crate::hooks::HookState;
+use crate::webhooks::WebhookState;
 
 /// The kinds of problems, most severe first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -216,17 +216,17 @@ fn broken_link(from: u64, failed: &MemberFailed, both_ways: bool) -> Finding {
 fn failing_webhook(webhook: &FailingWebhook) -> Finding {
     let FailingWebhook { name, state, lag } = webhook;
     let (why, action) = match state {
-        HookState::Active | HookState::Paused => (
+        WebhookState::Active | WebhookState::Paused => (
             "its deliveries fail",
-            "`quorate hooks list` shows the error. Repair the receiver; delivery resumes by itself",
+            "`quorate webhooks list` shows the error. Repair the receiver; delivery resumes by itself",
         ),
-        HookState::Restored => (
+        WebhookState::Restored => (
             "it was stopped by the restore of this cluster",
-            "check which events the receiver has seen, then resume it with `quorate hooks set`",
+            "check which events the receiver has seen, then resume it with `quorate webhooks set`",
         ),
-        HookState::Compacted => (
+        WebhookState::Compacted => (
             "its next event is no longer kept",
-            "resynchronize the receiver, then give it a new position with `quorate hooks set --from`",
+            "resynchronize the receiver, then give it a new position with `quorate webhooks set --from`",
         ),
     };
     finding(
@@ -330,7 +330,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             "keep the other nodes running; it rejoins by itself",
         ),
         (
-            *lag >= LAG_LEN_MIN,
+            *lag >= MIN_LAG_LEN,
             FindingCode::Behind,
             format!("node {id} has not applied {lag} committed entries yet"),
             "wait until it has caught up. If the number does not fall, check its disk and its network",
@@ -466,7 +466,7 @@ fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
     skews.sort_unstable();
     let Some((median, _)) = skews.get(skews.len() / 2).copied() else { return Vec::new() };
     let off = skews.into_iter().map(|(skew, id)| (skew.saturating_sub(median), id));
-    off.filter(|(by_ms, _)| by_ms.unsigned_abs() >= CLOCK_SKEW_MS_MIN)
+    off.filter(|(by_ms, _)| by_ms.unsigned_abs() >= MIN_CLOCK_SKEW_MS)
         .map(|(by_ms, id)| {
             let (by_ms, way) = (by_ms.unsigned_abs(), if by_ms > 0 { "ahead of" } else { "behind" });
             let what = format!("the clock of node {id} is {by_ms} ms {way} those of the other nodes");
@@ -485,8 +485,8 @@ const REJECTED_ACTION: &str = "the network works. Read the logs of both nodes, a
 /// A certificate is reported if it expires within this many seconds: 14 days, as in `deploy/alerts.yml`.
 pub const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 /// A node is reported as lagging if it has at least this many committed entries left to apply. Under load, a few thousand are normal.
-pub const LAG_LEN_MIN: u64 = 10_000;
+pub const MIN_LAG_LEN: u64 = 10_000;
 /// A disk is slow if the 99th percentile of its fsync duration is at least this value, in microseconds.
 pub const FSYNC_SLOW_US: u64 = 200_000;
-/// A clock is reported if it differs from the median by at least this many milliseconds: the default of `limits.clock_skew_max`.
-pub const CLOCK_SKEW_MS_MIN: u64 = 1_000;
+/// A clock is reported if it differs from the median by at least this many milliseconds: the default of `limits.max_clock_skew`.
+pub const MIN_CLOCK_SKEW_MS: u64 = 1_000;

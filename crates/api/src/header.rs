@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Request header with a client-chosen key, which prevents a retried write from being applied twice. At most [`KEY_BYTES_MAX`] bytes.
+/// Request header with a client-chosen key, which prevents a retried write from being applied twice. At most [`MAX_KEY_BYTES`] bytes.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// Request header for retries with an [`IDEMPOTENCY_KEY`]: the milliseconds since the first attempt.
@@ -13,7 +13,7 @@ pub const QUORATE_AGE_MS: &str = "quorate-age-ms";
 /// Request header with a session id and a sequence number, which prevent a retried write from being applied twice; see [`SessionRequest`].
 pub const QUORATE_REQUEST: &str = "quorate-request";
 
-/// The name of the caller, for the history; at most [`ACTOR_BYTES_MAX`] bytes.
+/// The name of the caller, for the history; at most [`MAX_ACTOR_BYTES`] bytes.
 pub const QUORATE_ACTOR: &str = "quorate-actor";
 
 /// The Ed25519 signature of the body in hex; see [`SignedText`](crate::signed::SignedText).
@@ -39,15 +39,15 @@ pub const TRACEPARENT: &str = "traceparent";
 pub const BAGGAGE: &str = "baggage";
 
 /// The longest `Idempotency-Key`, in bytes.
-pub const KEY_BYTES_MAX: usize = 64;
+pub const MAX_KEY_BYTES: usize = 64;
 
 /// Checks an `Idempotency-Key`.
 ///
 /// # Errors
 /// The reason why the key is invalid.
 pub fn check_key(key: &str) -> Result<(), String> {
-    if key.is_empty() || key.len() > KEY_BYTES_MAX {
-        return Err(format!("it has {} bytes, and 1 to {KEY_BYTES_MAX} are allowed", key.len()));
+    if key.is_empty() || key.len() > MAX_KEY_BYTES {
+        return Err(format!("it has {} bytes, and 1 to {MAX_KEY_BYTES} are allowed", key.len()));
     }
     match key.chars().find(|c| !c.is_ascii_graphic()) {
         Some(other) => Err(format!("it contains {other:?}; use ASCII letters, digits and punctuation")),
@@ -56,7 +56,7 @@ pub fn check_key(key: &str) -> Result<(), String> {
 }
 
 /// The longest `Quorate-Actor`, in bytes.
-pub const ACTOR_BYTES_MAX: usize = 256;
+pub const MAX_ACTOR_BYTES: usize = 256;
 
 /// The value of `Quorate-Request`: `<32 hex digits of the session>:<sequence>[:<acknowledged>]`.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -18,7 +18,7 @@ const SETTLED: usize = 3;
 /// The allowed growth of memory use, in percent. It is not zero, because the allocator keeps some freed memory.
 const GROWTH_MAX_PERCENT: u64 = 20;
 /// The time limit for the first answer after a restart, in seconds.
-const RESTART_SECONDS_MAX: f64 = 2.0;
+const MAX_RESTART_SECONDS: f64 = 2.0;
 
 /// The memory and disk use of each node at one moment of the run.
 struct Sample {
@@ -29,7 +29,7 @@ struct Sample {
 /// Puts a cluster under load, then restarts a follower. Fails if memory use keeps growing or the restart is too slow.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let mut cluster = Cluster::start(dir)?;
-    println!("node {} leads; resident memory and data folder of each node, in MiB", cluster.leader + 1);
+    println!("node {} leads; resident memory and data directory of each node, in MiB", cluster.leader + 1);
     println!("{:>12}  {:>6} {:>6} {:>6}  {:>6} {:>6} {:>6}", "proposals", "n1", "n2", "n3", "n1", "n2", "n3");
     let (mut proposals, mut samples) = (0, Vec::new());
     let (begin, part) = (Instant::now(), load.seconds / f64::from(PARTS));
@@ -71,7 +71,7 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
             node + 1
         );
     }
-    ensure!(took < RESTART_SECONDS_MAX, "the restart took {took:.2} s");
+    ensure!(took < MAX_RESTART_SECONDS, "the restart took {took:.2} s");
     Ok(())
 }
 
@@ -82,7 +82,7 @@ fn look(cluster: &Cluster, dir: &Path) -> Result<Sample> {
     Ok(Sample { resident_kib, disk_kib })
 }
 
-/// The size of all files in a folder. The node is running, so a file may disappear meanwhile.
+/// The size of all files in a directory. The node is running, so a file may disappear meanwhile.
 fn disk_kib(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();

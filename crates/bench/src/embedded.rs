@@ -14,15 +14,15 @@ use crate::slow_link::SlowLink;
 
 /// The largest number of bytes that one node may write in a measurement. Without it a long run at full speed could
 /// fill a small disk between two snapshots.
-const WRITTEN_BYTES_MAX: f64 = 8e9;
-/// The highest expected rate, in proposals per second. Used to compute how long a run may last without exceeding `WRITTEN_BYTES_MAX`.
+const MAX_WRITTEN_BYTES: f64 = 8e9;
+/// The highest expected rate, in proposals per second. Used to compute how long a run may last without exceeding `MAX_WRITTEN_BYTES`.
 const FASTEST_PER_S: f64 = 1e6;
 
 /// Starts a new cluster and measures it under load. The argument `window` is the number of proposals in flight.
 pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
     #[allow(clippy::cast_precision_loss)] // An approximate limit is enough.
-    let seconds_max = WRITTEN_BYTES_MAX / (FASTEST_PER_S * (load.bytes + 64) as f64);
-    let seconds = load.seconds.min(seconds_max.max(1.0));
+    let max_seconds = MAX_WRITTEN_BYTES / (FASTEST_PER_S * (load.bytes + 64) as f64);
+    let seconds = load.seconds.min(max_seconds.max(1.0));
     let mut cluster = if load.production {
         let certificates = dir.join("certs");
         production::certificates(&certificates)?;
@@ -113,8 +113,8 @@ impl Cluster {
     }
 
     /// The highest resident memory of each node so far, in KiB.
-    pub(crate) fn resident_kib_max(&self) -> Result<Vec<u64>> {
-        self.nodes.iter().map(Process::resident_kib_max).collect()
+    pub(crate) fn max_resident_kib(&self) -> Result<Vec<u64>> {
+        self.nodes.iter().map(Process::max_resident_kib).collect()
     }
 
     /// Stops a node gracefully, starts it again, and returns when it knows a leader.

@@ -68,7 +68,7 @@ pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
     for round in 0..2 {
         for (event, what) in what {
             let data = (event == "start").then_some(r#"{"size":7}"#);
-            let count = args.instances.min(TRANSITIONS_MAX);
+            let count = args.instances.min(MAX_TRANSITIONS);
             // Visit the instances in a scattered order: neighbours in the map would already be in the CPU cache.
             let proposals: Vec<Command> = (0..count)
                 .map(|number| propose(number.wrapping_mul(7_919) % args.instances, event, data))
@@ -91,7 +91,7 @@ pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
 /// Measures the time to write a snapshot of `registry` and to restore it, as a restart does.
 fn restart(registry: &Registry) -> Result<()> {
     let begin = Instant::now();
-    let write = registry.snapshot(registry.feature_level_max());
+    let write = registry.snapshot(registry.max_feature_level());
     let pause = begin.elapsed();
     let mut bytes = Vec::new();
     write(&mut bytes)?;
@@ -189,7 +189,7 @@ impl Stage {
             timestamp_ms: 1_700_000_000_000 + self.index / 100,
             actor: None,
             request_id: None,
-            level: self.registry.feature_level_max(),
+            level: self.registry.max_feature_level(),
         };
         let reply = black_box(self.registry.apply(&context, command));
         assert!(!matches!(reply, Reply::Rejected(_)), "{reply:?}");
@@ -235,7 +235,7 @@ fn per_unit(took: Duration, count: u64) -> f64 {
 }
 
 /// The maximum number of transitions in one measurement. More would take longer and give the same result.
-const TRANSITIONS_MAX: u64 = 300_000;
+const MAX_TRANSITIONS: u64 = 300_000;
 /// The time allowed for creating the state machine instances, in milliseconds. After this time, all their timeouts expire together.
 const PREPARATION_MS: u64 = 20_000;
 /// The number of state machine instances that are created concurrently.

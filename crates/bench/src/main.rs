@@ -34,7 +34,7 @@ const SWEEP: [usize; 5] = [1, 10, 100, 1000, 4000];
 /// How often each measurement is repeated. The median is reported.
 const ROUNDS: u32 = 3;
 /// The maximum duration, in seconds, of one run of the baseline benchmark (replication without consensus) when it runs for comparison with another benchmark.
-const FLOOR_SECONDS_MAX: f64 = 1.0;
+const MAX_FLOOR_SECONDS: f64 = 1.0;
 
 #[derive(Parser)]
 #[command(version, about = "Measure Quorate on this machine", after_help = EXAMPLES)]
@@ -63,7 +63,7 @@ enum What {
     /// Three processes that embed a node each. The process of the leader makes the proposals.
     Embedded(Load),
     /// Measures three `quorate server` processes over HTTP. The CPU time includes the load generator. The binary `quorate` must
-    /// be in the same folder as `quorate-bench`.
+    /// be in the same directory as `quorate-bench`.
     Server(Load),
     /// How much one slow follower (at half speed, stopped, or behind a slow link) lowers the throughput of three nodes.
     SlowFollower(Load),
@@ -115,7 +115,7 @@ struct Load {
     /// Print each result row as a JSON object instead of a table.
     #[arg(long)]
     json: bool,
-    /// Where the nodes keep their data while they run; a fresh folder below it is made and removed.
+    /// Where the nodes keep their data while they run; a fresh directory below it is made and removed.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     /// For `embedded` and `server`: use TLS on all connections, and trace one of 100 proposals. The servers must be built with
@@ -180,7 +180,7 @@ fn main() -> Result<()> {
     }
 }
 
-/// Runs a measurement in a new folder, and removes the folder afterwards.
+/// Runs a measurement in a new directory, and removes the directory afterwards.
 fn in_fresh_dir(load: &Load, run: impl FnOnce(&Load, &std::path::Path) -> Result<()>) -> Result<()> {
     let dir = processes::fresh_dir(&load.dir)?;
     let result = run(load, &dir);
@@ -210,7 +210,7 @@ fn measure(
         for _ in 0..ROUNDS {
             in_fresh_dir(load, |load, dir| {
                 if !load.no_floor && name != "floor" {
-                    floors.push(floor::run(window, load.bytes, load.seconds.min(FLOOR_SECONDS_MAX), dir)?);
+                    floors.push(floor::run(window, load.bytes, load.seconds.min(MAX_FLOOR_SECONDS), dir)?);
                 }
                 rounds.push(run(load, window, dir)?);
                 Ok(())

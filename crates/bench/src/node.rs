@@ -34,7 +34,7 @@ pub(crate) struct NodeArgs {
     /// How reads are confirmed: `round` or `lease`.
     #[arg(long, default_value = "round")]
     reads: String,
-    /// The folder with the certificates of all nodes. If given, the node uses TLS and traces one of 100 proposals.
+    /// The directory with the certificates of all nodes. If given, the node uses TLS and traces one of 100 proposals.
     #[arg(long)]
     production: Option<PathBuf>,
 }
@@ -80,7 +80,7 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
             None => builder,
         };
         let builder = match &args.production {
-            Some(folder) => builder.tls(Tls::open(&folder.join(format!("node-{}", args.id)))?),
+            Some(directory) => builder.tls(Tls::open(&directory.join(format!("node-{}", args.id)))?),
             None => builder,
         };
         let node = builder

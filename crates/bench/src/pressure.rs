@@ -25,7 +25,7 @@ pub(crate) struct Overloaded {
     /// The 99th percentile of the latency of the refused proposals, in microseconds.
     pub(crate) refused_p99_us: u32,
     /// The highest latency of a refused proposal, in microseconds.
-    pub(crate) refused_max_us: u32,
+    pub(crate) max_refused_us: u32,
 }
 
 impl Overloaded {
@@ -40,7 +40,7 @@ impl Overloaded {
             refused: refusals_us.len() as u64,
             refused_p50_us: at(50).copied().unwrap_or(0),
             refused_p99_us: at(99).copied().unwrap_or(0),
-            refused_max_us: at(100).copied().unwrap_or(0),
+            max_refused_us: at(100).copied().unwrap_or(0),
         }
     }
 }
@@ -56,7 +56,7 @@ pub(crate) fn slow_follower(load: &Load, dir: &Path) -> Result<()> {
     for round in 0..ROUNDS {
         rates[0].push(rate(&mut cluster, &run)?);
         if round == 0 {
-            healthy_kib = cluster.resident_kib_max()?[cluster.leader];
+            healthy_kib = cluster.max_resident_kib()?[cluster.leader];
         }
         rates[1].push(with_half_speed(pid, || rate(&mut cluster, &run))?);
         cluster.wait_for_followers()?;
@@ -89,7 +89,7 @@ pub(crate) fn slow_follower(load: &Load, dir: &Path) -> Result<()> {
     println!(
         "memory of the leader at most {} MiB after the first healthy turn, {} MiB in the end",
         healthy_kib / 1024,
-        cluster.resident_kib_max()?[cluster.leader] / 1024
+        cluster.max_resident_kib()?[cluster.leader] / 1024
     );
     cluster.stop()
 }
@@ -102,15 +102,15 @@ const SLOW_LINK_BYTES_PER_S: u64 = 1 << 20;
 /// Overloads the leader with proposals. Prints how many were refused, how quickly they were refused, and the peak memory use of each node.
 pub(crate) fn overload(load: &Load, dir: &Path) -> Result<()> {
     let mut cluster = embedded::Cluster::start(dir)?;
-    let before = cluster.resident_kib_max()?;
+    let before = cluster.max_resident_kib()?;
     let answer = cluster.ask_leader(&format!("overload {} {} {}", load.window, load.bytes, load.seconds))?;
     let met: Overloaded = serde_json::from_str(&answer).context(answer)?;
-    let most = cluster.resident_kib_max()?;
+    let most = cluster.max_resident_kib()?;
     println!("{} callers with {} bytes each, for {} s", load.window, load.bytes, load.seconds);
     println!("answered {:>9}   refused {:>9}", met.answered, met.refused);
     println!(
         "a refusal takes {} us (median), {} us (99 of 100), {} us (longest)",
-        met.refused_p50_us, met.refused_p99_us, met.refused_max_us
+        met.refused_p50_us, met.refused_p99_us, met.max_refused_us
     );
     for (node, (before, most)) in before.iter().zip(&most).enumerate() {
         let role = if node == cluster.leader { "leader, with the callers" } else { "follower" };

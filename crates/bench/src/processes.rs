@@ -53,7 +53,7 @@ impl Process {
     }
 
     /// The highest resident memory of the process so far in KiB, from `/proc` (proc(5), `VmHWM`).
-    pub(crate) fn resident_kib_max(&self) -> Result<u64> {
+    pub(crate) fn max_resident_kib(&self) -> Result<u64> {
         self.status_kib("VmHWM:")
     }
 
@@ -89,9 +89,10 @@ pub(crate) fn cpu_us(pid: u32) -> Result<u64> {
 /// The unit of processor time in `/proc`: 100 on every Linux that Rust supports (USER_HZ).
 const TICKS_PER_SECOND: u64 = 100;
 
-/// A new empty folder below `parent`, made absolute.
+/// A new empty directory below `parent`, made absolute.
 pub(crate) fn fresh_dir(parent: &Path) -> Result<PathBuf> {
-    let parent = std::fs::canonicalize(parent).with_context(|| format!("the folder {}", parent.display()))?;
+    let parent =
+        std::fs::canonicalize(parent).with_context(|| format!("the directory {}", parent.display()))?;
     let dir = parent.join(format!("quorate-bench-{}", std::process::id()));
     std::fs::create_dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     Ok(dir)

@@ -14,12 +14,12 @@ pub(crate) const TRACED_ONE_IN: usize = 100;
 /// The trace context of a traced proposal.
 pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/// Makes certificates for the nodes 1 to 3 and for a client: the folders `node-1` and so on, and `client`.
+/// Makes certificates for the nodes 1 to 3 and for a client: the directories `node-1` and so on, and `client`.
 pub(crate) fn certificates(dir: &Path) -> Result<()> {
     let authority = Authority::create(dir, "bench")?;
     let nodes = (1..=3).map(|id| (Holder::Node(id), format!("node-{id}")));
-    for (holder, folder) in nodes.chain([(Holder::Client("bench".to_owned()), "client".to_owned())]) {
-        authority.issue(&holder, &[], from_now(Duration::from_secs(86_400)), &dir.join(folder))?;
+    for (holder, directory) in nodes.chain([(Holder::Client("bench".to_owned()), "client".to_owned())]) {
+        authority.issue(&holder, &[], from_now(Duration::from_secs(86_400)), &dir.join(directory))?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ const SESSIONS: u64 = 4;
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
-        let config = Config { snapshot_log_bytes_min: 16 << 20, ..Config::default() };
+        let config = Config { min_snapshot_log_bytes: 16 << 20, ..Config::default() };
         let node = Node::builder(dir).config(config).start(Tally::default()).await?;
         node.ready().await?;
         for session in 1..=SESSIONS {

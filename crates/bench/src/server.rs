@@ -150,9 +150,9 @@ impl Cluster {
     ) -> Result<Cluster> {
         let certificates = load.production.then(|| dir.join("certs"));
         let mut tls = None;
-        if let Some(folder) = &certificates {
-            production::certificates(folder)?;
-            tls = Some(ClientTls::open(&folder.join("client"))?);
+        if let Some(directory) = &certificates {
+            production::certificates(directory)?;
+            tls = Some(ClientTls::open(&directory.join("client"))?);
         }
         let client = |endpoints: &str| {
             let mut config = ClientConfig::new(Endpoint::parse_list(endpoints)?);
@@ -276,9 +276,9 @@ pub(crate) fn commands(
                 pair[0],
                 pair[1]
             );
-            let more = certificates.zip(collector.as_ref()).map(|(folder, url)| {
-                let folder = folder.join(format!("node-{id}"));
-                let certs = folder.display();
+            let more = certificates.zip(collector.as_ref()).map(|(directory, url)| {
+                let directory = directory.join(format!("node-{id}"));
+                let certs = directory.display();
                 format!("[tls]\ncerts = \"{certs}\"\n[traces]\nendpoint = \"{url}\"\nsample_one_in = {TRACED_ONE_IN}\n")
             });
             std::fs::write(&config, text + &more.unwrap_or_default())?;

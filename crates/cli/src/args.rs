@@ -41,7 +41,7 @@ pub(crate) struct Common {
     /// Give up if there is no answer after this time, as in 500ms or 1m [env: QUORATE_TIMEOUT] [default: 10s, for an import 1m, for a backup 10m]
     #[arg(long, global = true, value_parser = duration, value_name = "TIME", help_heading = "Common options")]
     timeout: Option<Duration>,
-    /// The folder with the certificates of this client or node; encrypts all connections [env: QUORATE_CERTS]
+    /// The directory with the certificates of this client or node; encrypts all connections [env: QUORATE_CERTS]
     #[arg(long, global = true, value_name = "DIR", help_heading = "Common options")]
     certs: Option<PathBuf>,
     /// The format of the results on stdout
@@ -57,10 +57,10 @@ impl Common {
         named.unwrap_or_else(|| "127.0.0.1:7480".to_owned())
     }
 
-    /// The folder with the certificates.
+    /// The directory with the certificates.
     pub(crate) fn certs(&self) -> Option<PathBuf> {
         self.certs.clone().or_else(|| {
-            std::env::var_os("QUORATE_CERTS").filter(|folder| !folder.is_empty()).map(PathBuf::from)
+            std::env::var_os("QUORATE_CERTS").filter(|directory| !directory.is_empty()).map(PathBuf::from)
         })
     }
 
@@ -253,7 +253,7 @@ pub(crate) enum Command {
     },
     /// Manage webhooks, which send each change to a URL
     #[command(subcommand, arg_required_else_help = true)]
-    Hooks(HookCommand),
+    Webhooks(WebhookCommand),
     /// Propose the rows of a file; run the command again to continue
     Import(ImportArgs),
     /// Show a live view of the nodes, the commit rate and the machines
@@ -285,14 +285,14 @@ pub(crate) enum Command {
     },
 }
 
-/// Commands about hooks.
+/// Commands about webhooks.
 #[derive(Subcommand, Debug)]
-pub(crate) enum HookCommand {
+pub(crate) enum WebhookCommand {
     /// Show all webhooks with their errors and their positions in the change feed
     List,
-    /// Add a hook, or change the settings of one
+    /// Add a webhook, or change the settings of one
     Set {
-        /// The name of the hook
+        /// The name of the webhook
         name: String,
         /// The URL to which the webhook sends each change of an instance or machine, as an HTTP POST request
         url: String,
@@ -308,20 +308,20 @@ pub(crate) enum HookCommand {
     },
     /// Pause the delivery of changes to a webhook
     Pause {
-        /// The name of the hook
+        /// The name of the webhook
         name: String,
     },
-    /// Resume a hook after a pause, an error or the restore of a backup
+    /// Resume a webhook after a pause, an error or the restore of a backup
     Resume {
-        /// The name of the hook
+        /// The name of the webhook
         name: String,
         /// Send the changes after this feed position [default: all changes not yet delivered]
         #[arg(long, value_name = "POSITION")]
         from: Option<Position>,
     },
-    /// Delete a hook
+    /// Delete a webhook
     Delete {
-        /// The name of the hook
+        /// The name of the webhook
         name: String,
     },
 }
@@ -343,7 +343,7 @@ pub(crate) struct DevArgs {
     /// The number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9), value_name = "N")]
     pub(crate) nodes: u64,
-    /// The data folder of all nodes; the data stays when the cluster stops
+    /// The data directory of all nodes; the data stays when the cluster stops
     #[arg(long, default_value = "./quorate-data", value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
     /// The client port of node 1. PORT+1 is its peer port and PORT+2 the web console; each further node adds 10. 0: any free ports
@@ -365,7 +365,7 @@ pub(crate) enum CertCommand {
         /// The domain name to put in all certificates; nodes refuse certificates of another domain
         #[arg(long, default_value = "quorate", value_name = "NAME")]
         domain: String,
-        /// The folder of the certificate authority
+        /// The directory of the certificate authority
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
     },
@@ -374,7 +374,7 @@ pub(crate) enum CertCommand {
         /// The node ids, each with the names and addresses at which clients reach the node
         #[arg(required = true, value_name = "ID[=HOST,...]")]
         nodes: Vec<String>,
-        /// The folder of the certificate authority
+        /// The directory of the certificate authority
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
         /// The number of days until the certificates expire
@@ -385,7 +385,7 @@ pub(crate) enum CertCommand {
     Client {
         /// The name of the client
         name: String,
-        /// The folder of the certificate authority
+        /// The directory of the certificate authority
         #[arg(long, default_value = "./certs", value_name = "DIR")]
         dir: PathBuf,
         /// The number of days until the certificate expires
@@ -444,7 +444,7 @@ pub(crate) struct ServerArgs {
     /// The id of this node
     #[arg(long, value_name = "N")]
     pub(crate) id: Option<u64>,
-    /// The data folder
+    /// The data directory
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
     /// The address on which the node listens for clients
@@ -635,10 +635,10 @@ impl Repetition {
 /// Flags of `recover`.
 #[derive(Args, Debug)]
 pub(crate) struct RecoverArgs {
-    /// The data folders of all remaining nodes, or copies of them; the nodes must be stopped
+    /// The data directories of all remaining nodes, or copies of them; the nodes must be stopped
     #[arg(required = true, value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
-    /// Make the new cluster in this new folder; without this flag nothing is changed
+    /// Make the new cluster in this new directory; without this flag nothing is changed
     #[arg(long, value_name = "NEW-DIR", requires = "give_up")]
     pub(crate) into: Option<PathBuf>,
     /// The id of the lost cluster; with it you accept that writes stored only on the missing nodes are lost forever
@@ -723,7 +723,7 @@ pub(crate) enum BackupCommand {
     Restore {
         /// The path of the backup file to restore
         file: PathBuf,
-        /// The data folder to create for the first node of the new cluster. The folder must not exist yet
+        /// The data directory to create for the first node of the new cluster. The directory must not exist yet
         #[arg(long, value_name = "NEW-DIR")]
         data_dir: PathBuf,
         /// The id of the first node; with TLS, one whose certificate you have [default: the lowest id of a voter in the backup]
@@ -735,9 +735,9 @@ pub(crate) enum BackupCommand {
 /// Commands about a log on disk.
 #[derive(Subcommand, Debug)]
 pub(crate) enum LogCommand {
-    /// Show the segments, snapshots and hard state in the data folder of a stopped node
+    /// Show the segments, snapshots and hard state in the data directory of a stopped node
     Inspect {
-        /// The data folder
+        /// The data directory
         dir: PathBuf,
         /// Show each entry
         #[arg(long)]

@@ -99,7 +99,7 @@ async fn run(common: &Common, command: Command) -> Result<Exit, Failure> {
         Command::Watch { target, state, from } => {
             commands::feed::watch(&mut context()?, target.as_deref(), state, from).await
         }
-        Command::Hooks(command) => commands::feed::hooks(&mut context()?, command).await,
+        Command::Webhooks(command) => commands::feed::webhooks(&mut context()?, command).await,
         Command::Take(arguments) => commands::take::take(&mut context()?, arguments).await,
         Command::Transact(arguments) => commands::take::transact(&mut context()?, arguments).await,
         Command::Delete(arguments) => commands::take::delete(&mut context()?, arguments).await,
@@ -138,8 +138,8 @@ async fn cluster(context: &mut Context, command: ClusterCommand) -> Result<Exit,
     match command {
         ClusterCommand::Status => commands::cluster::status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
-            let (feature_level_max, engine_level_max) = (None, None);
-            let add = AddMember { id, peer, voter: !learner, replaces, feature_level_max, engine_level_max };
+            let (max_feature_level, max_engine_level) = (None, None);
+            let add = AddMember { id, peer, voter: !learner, replaces, max_feature_level, max_engine_level };
             commands::cluster::add(context, &add).await
         }
         ClusterCommand::Promote { node } => commands::cluster::promote(context, node).await,

@@ -11,18 +11,18 @@ use tokio::task::JoinSet;
 use crate::stderr::note;
 
 /// After this time without an answer, the program asks the nodes for their status to explain the delay.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// The timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The interval between two checks of whether the client is waiting for an answer.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The maximum number of endpoints that are asked.
-const ASKED_MAX: usize = 16;
+const MAX_ASKED: usize = 16;
 
 /// Tells the user why a command is waiting. If `client` gets no answer for a second, this task asks the endpoints for the cluster status and prints
 /// the cause of the delay to stderr. It prints at most one message for each wait.
 pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: Duration) {
-    let waits = || client.waiting().is_some_and(|time| time >= SILENCE_MAX);
+    let waits = || client.waiting().is_some_and(|time| time >= MAX_SILENCE);
     let timeout = humantime::format_duration(timeout);
     loop {
         while !waits() {
@@ -32,7 +32,7 @@ pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: D
         if answers.iter().all(has_no_listener) {
             // All endpoints refuse connections, so most commands will soon fail and report that. Delay the "waiting" message, so that the user is not
             // told twice.
-            tokio::time::sleep(SILENCE_MAX).await;
+            tokio::time::sleep(MAX_SILENCE).await;
         }
         // Check again: the waiting command may have got its answer while this task asked the nodes for their status.
         if waits() {
@@ -69,7 +69,7 @@ pub(crate) fn lookup_time(config: &ClientConfig) -> Duration {
 /// Asks all endpoints for the status of the cluster, at the same time and each once.
 pub(crate) async fn ask_all(config: &ClientConfig, timeout: Duration) -> Vec<StatusAnswer> {
     let mut asked = JoinSet::new();
-    for endpoint in config.endpoints.iter().take(ASKED_MAX) {
+    for endpoint in config.endpoints.iter().take(MAX_ASKED) {
         let Ok(client) = client_of(config, endpoint.clone(), timeout) else { continue };
         asked.spawn(async move { client.cluster().await });
     }

@@ -16,9 +16,9 @@ use crate::error::{ClientError, Failure, FailureKind};
 use crate::exchange::{Call, RawAnswer, is_transient};
 
 /// The maximum number of creations and proposals in one batch request.
-pub const BATCH_LEN_MAX: usize = 1_000;
+pub const MAX_BATCH_LEN: usize = 1_000;
 /// The maximum number of concurrent requests of a pipeline.
-const REQUESTS_MAX: usize = 16;
+const MAX_REQUESTS: usize = 16;
 
 impl Client {
     /// `POST /v1/proposals`: creations and proposals. Returns exactly one outcome or error for each line, in the order of the lines.
@@ -82,7 +82,7 @@ impl Client {
 
     /// Gathers proposals that are sent at the same time into few requests. This is several times as fast as single requests.
     pub fn pipeline(&self) -> Pipeline {
-        let (lines, waiting) = mpsc::channel(BATCH_LEN_MAX);
+        let (lines, waiting) = mpsc::channel(MAX_BATCH_LEN);
         tokio::spawn(gather(self.clone(), waiting));
         Pipeline { lines }
     }
@@ -293,17 +293,17 @@ impl Pipeline {
     }
 }
 
-/// The task of a pipeline: sends the queued proposals as one batch whenever fewer than `REQUESTS_MAX` requests are in flight.
+/// The task of a pipeline: sends the queued proposals as one batch whenever fewer than `MAX_REQUESTS` requests are in flight.
 async fn gather(client: Client, mut waiting: mpsc::Receiver<Waiting>) {
-    let places = Arc::new(Semaphore::new(REQUESTS_MAX));
+    let places = Arc::new(Semaphore::new(MAX_REQUESTS));
     loop {
         let mut gathered = Vec::new();
-        if waiting.recv_many(&mut gathered, BATCH_LEN_MAX).await == 0 {
+        if waiting.recv_many(&mut gathered, MAX_BATCH_LEN).await == 0 {
             return;
         }
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
         // More proposals may have arrived while this task waited for a free request slot. Add them to the same batch.
-        while gathered.len() < BATCH_LEN_MAX
+        while gathered.len() < MAX_BATCH_LEN
             && let Ok(more) = waiting.try_recv()
         {
             gathered.push(more);

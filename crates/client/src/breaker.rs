@@ -2,7 +2,7 @@
 //! probe, tries it again.
 //!
 //! ```text
-//!             failures_max in a row                 open_time over: one probe is let through
+//!             max_failures in a row                 open_time over: one probe is let through
 //!   Closed ───────────────────────────▶ Open ─────────────────────────────────────────────▶ HalfOpen
 //!     ▲                                   ▲                                                    │  │
 //!     │                                   └──────────────── the probe failed ──────────────────┘  │
@@ -16,19 +16,19 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct BreakerPolicy {
     /// The number of failures in a row that opens the breaker. At least 1.
-    pub failures_max: u32,
+    pub max_failures: u32,
     /// How long the circuit breaker stays open the first time. This duration doubles each time the breaker opens again, until a call succeeds.
     pub open_time_base: Duration,
     /// The maximum time for which the breaker stays open.
-    pub open_time_max: Duration,
+    pub max_open_time: Duration,
 }
 
 impl Default for BreakerPolicy {
     fn default() -> BreakerPolicy {
         BreakerPolicy {
-            failures_max: 3,
+            max_failures: 3,
             open_time_base: Duration::from_millis(500),
-            open_time_max: Duration::from_secs(5),
+            max_open_time: Duration::from_secs(5),
         }
     }
 }
@@ -108,7 +108,7 @@ impl Breaker {
     pub fn on_failure(&mut self, now: Duration) {
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
         let opens = match self.state {
-            BreakerState::Closed => self.failures_in_a_row >= self.policy.failures_max,
+            BreakerState::Closed => self.failures_in_a_row >= self.policy.max_failures,
             BreakerState::HalfOpen => true,
             // The breaker is already open, so the failed call was sent before it opened. Do not extend the open time.
             BreakerState::Open => false,
@@ -120,9 +120,9 @@ impl Breaker {
         }
     }
 
-    /// How long the breaker stays open this time: `open_time_base`, doubled for each reopening, at most `open_time_max`.
+    /// How long the breaker stays open this time: `open_time_base`, doubled for each reopening, at most `max_open_time`.
     fn open_time(&self) -> Duration {
         let doublings = self.openings.saturating_sub(1).min(16);
-        self.policy.open_time_base.saturating_mul(1 << doublings).min(self.policy.open_time_max)
+        self.policy.open_time_base.saturating_mul(1 << doublings).min(self.policy.max_open_time)
     }
 }

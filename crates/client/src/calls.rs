@@ -17,7 +17,6 @@ use quorate_api::header::{
     check_key, format_session,
 };
 use quorate_api::history::HistoryPage;
-use quorate_api::hooks::{HookChanged, HookList, SetHook};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::outcome::{Answer, Creation};
@@ -25,6 +24,7 @@ use quorate_api::proposal::Propose;
 use quorate_api::signed::AddKey;
 use quorate_api::take::{DeletedMachine, Deletion, Take, TakeOutcome};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
+use quorate_api::webhooks::{SetWebhook, WebhookChanged, WebhookList};
 use serde::Serialize;
 
 use crate::client::{Client, read};
@@ -97,7 +97,7 @@ pub struct ListQuery {
 }
 
 /// The maximum time for which one request of `take` waits for an instance. A longer wait is split into several requests.
-const WAIT_MAX: Duration = Duration::from_millis(800);
+const MAX_WAIT: Duration = Duration::from_millis(800);
 
 impl Client {
     /// `PUT /v1/machines/{machine}`: applies a machine definition. The call is idempotent, so the client retries it after a failure.
@@ -240,7 +240,7 @@ impl Client {
         let (options, mut unknown) = (self.with_key(options), false);
         loop {
             // Split a long wait into several requests, so that no request exceeds the client's request timeout.
-            let left = until.saturating_duration_since(Instant::now()).min(WAIT_MAX);
+            let left = until.saturating_duration_since(Instant::now()).min(MAX_WAIT);
             let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
             let query = [("wait", wait), ("after", after.map(|after: u64| after.to_string()))];
             let path = with_query(format!("/v1/machines/{}/take", encode(machine)), &query);
@@ -497,29 +497,29 @@ impl Client {
         self.call(&Call { repeatable: true, ..call(Method::DELETE, path) }).await
     }
 
-    /// `GET /v1/hooks`: all hooks with their positions and errors.
+    /// `GET /v1/webhooks`: all webhooks with their positions and errors.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn hooks(&self) -> Result<HookList, ClientError> {
-        self.call(&call(Method::GET, "/v1/hooks".to_owned())).await
+    pub async fn webhooks(&self) -> Result<WebhookList, ClientError> {
+        self.call(&call(Method::GET, "/v1/webhooks".to_owned())).await
     }
 
-    /// `PUT /v1/hooks/{name}`: adds a webhook or changes its settings. The call is idempotent, so the client retries it after a failure.
+    /// `PUT /v1/webhooks/{name}`: adds a webhook or changes its settings. The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn set_hook(&self, name: &str, set: &SetHook) -> Result<HookChanged, ClientError> {
-        let path = format!("/v1/hooks/{}", encode(name));
+    pub async fn set_webhook(&self, name: &str, set: &SetWebhook) -> Result<WebhookChanged, ClientError> {
+        let path = format!("/v1/webhooks/{}", encode(name));
         self.call(&Call { body: json(set)?, repeatable: true, ..call(Method::PUT, path) }).await
     }
 
-    /// `DELETE /v1/hooks/{name}`: deletes a webhook.
+    /// `DELETE /v1/webhooks/{name}`: deletes a webhook.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn delete_hook(&self, name: &str) -> Result<HookChanged, ClientError> {
-        self.call(&call(Method::DELETE, format!("/v1/hooks/{}", encode(name)))).await
+    pub async fn delete_webhook(&self, name: &str) -> Result<WebhookChanged, ClientError> {
+        self.call(&call(Method::DELETE, format!("/v1/webhooks/{}", encode(name)))).await
     }
 
     /// `GET /livez`: the results of the liveness checks. If the node is not live, the error is `NotAccepted`.

@@ -93,7 +93,7 @@ impl Client {
         if let Some(endpoint) = config.endpoints.iter().find(|one| one.is_open(config.tls.is_some()))
             && config.token.is_some()
         {
-            let why = "the token (QUORATE_TOKEN) would be sent unencrypted: use https and a folder with ca.crt (--certs, QUORATE_CERTS)";
+            let why = "the token (QUORATE_TOKEN) would be sent unencrypted: use https and a directory with ca.crt (--certs, QUORATE_CERTS)";
             return Err(ConfigError { endpoint: endpoint.to_string(), why: why.to_owned() });
         }
         let exchange = Exchange::new(&config);
@@ -296,7 +296,7 @@ impl Client {
     ) -> Option<Duration> {
         let time_left = attempts.time_left();
         // Do not start a retry just before the deadline: it would time out and make the outcome unknown.
-        let needed = if attempts.count == 0 { Duration::from_nanos(1) } else { ATTEMPT_TIME_MIN };
+        let needed = if attempts.count == 0 { Duration::from_nanos(1) } else { MIN_ATTEMPT_TIME };
         if time_left.is_some_and(|left| left < needed) {
             return None;
         }
@@ -325,7 +325,7 @@ impl Client {
         {
             let is_open = in_flight.contains(position);
             *failed = failed.saturating_add(u32::from(!is_open));
-            *tried = is_open || *failed >= self.shared.retry.attempts_max;
+            *tried = is_open || *failed >= self.shared.retry.max_attempts;
         }
         let next_round = attempts.failed_rounds.iter().zip(&attempts.tried).filter(|(_, tried)| !**tried);
         let failed_rounds = next_round.map(|(failed, _)| *failed).min()?;
@@ -490,7 +490,7 @@ impl Attempts {
 }
 
 /// The client retries a call only if at least this time is left before its deadline.
-const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(200);
+const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(200);
 /// The timeout of each status request when the client asks several endpoints in parallel. It is longer than one second, because a node waits up to
 /// one second for its peers before it answers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);

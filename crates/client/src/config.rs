@@ -38,9 +38,9 @@ pub struct ClientConfig {
     /// Keep it below the node's idle timeout, so that no request is sent on a connection that the node is just closing.
     pub idle_timeout: Duration,
     /// The maximum number of idle connections for each endpoint.
-    pub idle_connections_max: usize,
+    pub max_idle_connections: usize,
     /// The maximum size of an answer, in bytes.
-    pub answer_bytes_max: usize,
+    pub max_answer_bytes: usize,
     /// The number of retries and the delays between them.
     pub retry: RetryPolicy,
     /// The circuit breakers of the endpoints.
@@ -60,8 +60,8 @@ impl ClientConfig {
             hedge_after: Duration::from_secs(1),
             generate_keys: true,
             idle_timeout: Duration::from_secs(20),
-            idle_connections_max: 1024,
-            answer_bytes_max: 64 * 1024 * 1024,
+            max_idle_connections: 1024,
+            max_answer_bytes: 64 * 1024 * 1024,
             retry: RetryPolicy::default(),
             breaker: BreakerPolicy::default(),
         }

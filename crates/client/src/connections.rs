@@ -36,7 +36,7 @@ pub(crate) struct Connections {
     host: HeaderValue,
     /// The idle connections, each with the time of its last answer, the oldest first.
     idle: Mutex<VecDeque<(Sender, Instant)>>,
-    idle_len_max: usize,
+    max_idle_len: usize,
     idle_timeout: Duration,
 }
 
@@ -58,7 +58,7 @@ impl Connections {
             url: endpoint.url(config.tls.is_some()).parse().expect("`Endpoint::parse` has checked the URL"),
             host: endpoint.authority().parse().expect("a part of a URL is a valid header"),
             idle: Mutex::default(),
-            idle_len_max: config.idle_connections_max,
+            max_idle_len: config.max_idle_connections,
             idle_timeout: config.idle_timeout,
         }
     }
@@ -88,7 +88,7 @@ impl Connections {
     pub(crate) fn keep(&self, sender: Sender) {
         let mut idle = self.idle();
         idle.push_back((sender, Instant::now()));
-        if idle.len() > self.idle_len_max {
+        if idle.len() > self.max_idle_len {
             idle.pop_front();
         }
     }

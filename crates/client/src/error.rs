@@ -168,8 +168,8 @@ impl Failure {
             FailureKind::Unreachable(why) => format!("cannot connect to {endpoint}: {why}"),
             FailureKind::TimedOut(ms) => format!("{endpoint} did not answer within {ms} ms"),
             FailureKind::Broken(why) => format!("the connection to {endpoint} broke: {why}"),
-            FailureKind::AnswerTooLarge(bytes_max) => {
-                format!("the answer of {endpoint} is larger than {bytes_max} bytes")
+            FailureKind::AnswerTooLarge(max_bytes) => {
+                format!("the answer of {endpoint} is larger than {max_bytes} bytes")
             }
             FailureKind::Problem(_, problem) => format!("{endpoint}: {}", problem.detail),
             FailureKind::Status(status) => format!("{endpoint} answered with HTTP status {status}"),

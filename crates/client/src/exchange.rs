@@ -104,7 +104,7 @@ pub(crate) struct Exchange {
     connections: Vec<Connections>,
     token: Option<Token>,
     request_timeout: Duration,
-    answer_bytes_max: usize,
+    max_answer_bytes: usize,
 }
 
 impl Exchange {
@@ -113,7 +113,7 @@ impl Exchange {
             connections: config.endpoints.iter().map(|endpoint| Connections::new(config, endpoint)).collect(),
             token: config.token.clone(),
             request_timeout: config.request_timeout,
-            answer_bytes_max: config.answer_bytes_max,
+            max_answer_bytes: config.max_answer_bytes,
         }
     }
 
@@ -190,8 +190,8 @@ impl Exchange {
         while let Some(frame) = response.frame().await {
             let frame = frame.map_err(|error| FailureKind::Broken(deepest(&error)))?;
             let data = frame.into_data().unwrap_or_default();
-            if body.len() + data.len() > self.answer_bytes_max {
-                return Err(FailureKind::AnswerTooLarge(self.answer_bytes_max));
+            if body.len() + data.len() > self.max_answer_bytes {
+                return Err(FailureKind::AnswerTooLarge(self.max_answer_bytes));
             }
             body.extend_from_slice(&data);
             if response.status().is_success() {
@@ -258,7 +258,7 @@ fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKin
         let separator = if call.path.contains('?') { '&' } else { '?' };
         uri.push_str(&format!(
             "{separator}timeout={}ms",
-            left.saturating_sub((left / 10).max(ANSWER_TIME_MIN)).as_millis().max(1)
+            left.saturating_sub((left / 10).max(MIN_ANSWER_TIME)).as_millis().max(1)
         ));
     }
     let mut builder = Request::builder().method(call.method.clone()).uri(uri);
@@ -281,4 +281,4 @@ fn request(call: &Call, times: Times) -> Result<Request<Full<Bytes>>, FailureKin
 /// The upload rate that the client assumes when it decides whether a node is silent for too long.
 const SLOW_LINK_BYTES_PER_SECOND: u64 = 256 << 10;
 /// The minimum time that is reserved for an answer to travel from the node to the client.
-const ANSWER_TIME_MIN: Duration = Duration::from_millis(50);
+const MIN_ANSWER_TIME: Duration = Duration::from_millis(50);

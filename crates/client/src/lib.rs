@@ -39,7 +39,7 @@ mod signing;
 mod token;
 mod watch;
 
-pub use batch::{BATCH_LEN_MAX, Pipeline};
+pub use batch::{MAX_BATCH_LEN, Pipeline};
 pub use breaker::{Breaker, BreakerPolicy, BreakerState};
 pub use calls::{DefinitionFormat, ListQuery, RequestId, WriteOptions, encode};
 pub use client::Client;

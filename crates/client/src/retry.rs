@@ -9,20 +9,20 @@ use quorate_api::problem::Fate;
 #[derive(Clone, Debug)]
 pub struct RetryPolicy {
     /// Attempts at each endpoint, the first one included. At least 1.
-    pub attempts_max: u32,
+    pub max_attempts: u32,
     /// The upper limit for the delay before the first retry. Each delay is random, between zero and its limit (full jitter), so that clients that
     /// fail together do not all retry at the same time.
     pub delay_base: Duration,
     /// The upper limit for the delay before any retry. The exponential backoff stops growing at this value.
-    pub delay_max: Duration,
+    pub max_delay: Duration,
 }
 
 impl Default for RetryPolicy {
     fn default() -> RetryPolicy {
         RetryPolicy {
-            attempts_max: 6,
+            max_attempts: 6,
             delay_base: Duration::from_millis(50),
-            delay_max: Duration::from_secs(2),
+            max_delay: Duration::from_secs(2),
         }
     }
 }
@@ -30,13 +30,13 @@ impl Default for RetryPolicy {
 impl RetryPolicy {
     /// Returns a policy without retries: the client sends a call to each endpoint at most once.
     pub fn never() -> RetryPolicy {
-        RetryPolicy { attempts_max: 1, ..RetryPolicy::default() }
+        RetryPolicy { max_attempts: 1, ..RetryPolicy::default() }
     }
 
     /// The upper bound of the backoff delay after all endpoints have failed `failed_rounds` times (1 or more).
     pub fn delay_bound(&self, failed_rounds: u32) -> Duration {
         let doublings = failed_rounds.saturating_sub(1).min(20);
-        self.delay_base.saturating_mul(1 << doublings).min(self.delay_max)
+        self.delay_base.saturating_mul(1 << doublings).min(self.max_delay)
     }
 }
 

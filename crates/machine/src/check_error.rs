@@ -10,17 +10,17 @@ pub enum CheckError {
         detail: String,
     },
     /// The command is too large (HTTP 413).
-    #[error("{what} has {bytes} bytes, the limit is {bytes_max}")]
+    #[error("{what} has {bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
         /// The name of the command's part that is too large.
         what: &'static str,
         /// The actual size of the part named by `what`, in bytes.
         bytes: usize,
         /// The maximum allowed size of this part of the command, in bytes.
-        bytes_max: usize,
+        max_bytes: usize,
     },
 }
 
-pub(crate) fn at_most(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), CheckError> {
-    if bytes > bytes_max { Err(CheckError::TooLarge { what, bytes, bytes_max }) } else { Ok(()) }
+pub(crate) fn at_most(what: &'static str, bytes: usize, max_bytes: usize) -> Result<(), CheckError> {
+    if bytes > max_bytes { Err(CheckError::TooLarge { what, bytes, max_bytes }) } else { Ok(()) }
 }

@@ -8,24 +8,24 @@ use quorate_replica::state_machine::{Codec, DecodeError};
 use crate::any_object::AnyObject;
 use crate::check_error::{CheckError, at_most};
 use crate::definition::BUILT_IN;
-use crate::expression::EXPRESSION_BYTES_MAX;
+use crate::expression::MAX_EXPRESSION_BYTES;
 use crate::hash::Hash;
-use crate::hooks::HookChange;
 use crate::levels::{CONTEXT_LEVEL, FEED_LEVEL};
-use crate::names::{ID_BYTES_MAX, check_id, check_name};
+use crate::names::{MAX_ID_BYTES, check_id, check_name};
 use crate::principals::{self, AccessChange, PublicKey, Requester};
 use crate::signed::SignedProposal;
+use crate::webhooks::WebhookChange;
 use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_bytes};
 
 /// The maximum size of the data of a proposal, in bytes.
-pub const DATA_BYTES_MAX: usize = 64 * 1024;
+pub const MAX_DATA_BYTES: usize = 64 * 1024;
 /// The maximum size of a definition in canonical form, in bytes.
-pub const DEFINITION_BYTES_MAX: usize = 1024 * 1024;
+pub const MAX_DEFINITION_BYTES: usize = 1024 * 1024;
 /// The maximum number of steps in a transaction.
-pub const TRANSACTION_STEPS_MAX: usize = 128;
+pub const MAX_TRANSACTION_STEPS: usize = 128;
 
 /// The maximum size of a migration cursor, in bytes. The cursor consists of a version, a timestamp and an instance id.
-const CURSOR_BYTES_MAX: usize = ID_BYTES_MAX + 48;
+const MAX_CURSOR_BYTES: usize = MAX_ID_BYTES + 48;
 
 /// A command for the `Registry`, the replicated state machine that holds all machine definitions and their instances.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,7 +43,7 @@ pub enum Command {
         machine: String,
         /// The instance's id.
         id: String,
-        /// The context values that differ from the defaults: a JSON object of at most [`DATA_BYTES_MAX`] bytes. It needs the feature level
+        /// The context values that differ from the defaults: a JSON object of at most [`MAX_DATA_BYTES`] bytes. It needs the feature level
         /// [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
         context: Option<String>,
     },
@@ -53,7 +53,7 @@ pub enum Command {
     Signed(SignedProposal),
     /// Proposes an event to the oldest instance in a state. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Take(Take),
-    /// Applies several creations and proposals atomically: at most [`TRANSACTION_STEPS_MAX`](crate::TRANSACTION_STEPS_MAX) steps and 1 MiB. It needs
+    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`](crate::MAX_TRANSACTION_STEPS) steps and 1 MiB. It needs
     /// the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
     Transact(Vec<Command>),
     /// Deletes an instance with its history. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
@@ -88,11 +88,11 @@ pub enum Command {
         requester: Requester,
     },
     /// Changes a webhook. It needs the feature level [`FEED_LEVEL`](crate::FEED_LEVEL).
-    Hook {
-        /// The name of the hook.
+    Webhook {
+        /// The name of the webhook.
         name: String,
-        /// The change to apply to the hook.
-        change: HookChange,
+        /// The change to apply to the webhook.
+        change: WebhookChange,
     },
 }
 
@@ -122,7 +122,7 @@ pub struct Proposal {
     pub id: String,
     /// The requested change of the instance: either an event or a target state.
     pub wish: Wish,
-    /// A JSON object of at most [`DATA_BYTES_MAX`] bytes, kept in the history.
+    /// A JSON object of at most [`MAX_DATA_BYTES`] bytes, kept in the history.
     pub data: Option<String>,
     /// The expected state of the instance. If it differs, the proposal is rejected with `conflict`.
     pub expect: Expect,
@@ -151,7 +151,7 @@ impl Command {
     pub fn check(&self) -> Result<(), CheckError> {
         match self {
             Command::Define { canonical_json, .. } => {
-                at_most("the definition", canonical_json.len(), DEFINITION_BYTES_MAX)
+                at_most("the definition", canonical_json.len(), MAX_DEFINITION_BYTES)
             }
             Command::Create { machine, id, context } => {
                 check_place(machine, id)?;
@@ -167,11 +167,11 @@ impl Command {
             Command::Drop { machine } => check_machine(machine),
             Command::Migrate { machine, after } => {
                 check_machine(machine)?;
-                at_most("the cursor", after.as_ref().map_or(0, String::len), CURSOR_BYTES_MAX)
+                at_most("the cursor", after.as_ref().map_or(0, String::len), MAX_CURSOR_BYTES)
             }
             Command::Signed(signed) => signed.read().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
-            Command::Hook { name, change } => change.check(name),
+            Command::Webhook { name, change } => change.check(name),
         }
     }
 }
@@ -188,7 +188,7 @@ impl Command {
             | Command::Delete { .. }
             | Command::Drop { .. }
             | Command::Migrate { .. } => true,
-            Command::Hook { .. } => return FEED_LEVEL,
+            Command::Webhook { .. } => return FEED_LEVEL,
             Command::Define { .. } | Command::Signed(_) | Command::Access(_) | Command::AccessBy { .. } => {
                 false
             }
@@ -203,7 +203,7 @@ impl Take {
             check_name(name)
                 .map_err(|detail| CheckError::Malformed { detail: format!("{what}: {detail}") })?;
         }
-        at_most("where", self.condition.as_ref().map_or(0, String::len), EXPRESSION_BYTES_MAX)?;
+        at_most("where", self.condition.as_ref().map_or(0, String::len), MAX_EXPRESSION_BYTES)?;
         self.data.as_ref().map_or(Ok(()), |data| check_object("data", data))
     }
 }
@@ -261,8 +261,8 @@ impl Proposal {
 }
 
 fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
-    if steps.is_empty() || steps.len() > TRANSACTION_STEPS_MAX {
-        let detail = format!("a transaction has 1 to {TRANSACTION_STEPS_MAX} steps, not {}", steps.len());
+    if steps.is_empty() || steps.len() > MAX_TRANSACTION_STEPS {
+        let detail = format!("a transaction has 1 to {MAX_TRANSACTION_STEPS} steps, not {}", steps.len());
         return Err(CheckError::Malformed { detail });
     }
     let mut bytes = Vec::new();
@@ -280,11 +280,11 @@ fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
         }
         step.encode(&mut bytes);
     }
-    at_most("the transaction", bytes.len(), DEFINITION_BYTES_MAX)
+    at_most("the transaction", bytes.len(), MAX_DEFINITION_BYTES)
 }
 
 fn check_object(what: &'static str, text: &str) -> Result<(), CheckError> {
-    at_most(what, text.len(), DATA_BYTES_MAX)?;
+    at_most(what, text.len(), MAX_DATA_BYTES)?;
     match serde_json::from_str::<AnyObject>(text) {
         Ok(AnyObject) => Ok(()),
         Err(error) => Err(CheckError::Malformed { detail: format!("{what}: {error}") }),
@@ -346,7 +346,7 @@ impl Codec for Command {
                 encode_access(change, &mut encoded);
                 requester.encode(Writer::new(out, KIND_ACCESS_BY).bytes(1, &encoded));
             }
-            Command::Hook { name, change } => change.encode(&mut Writer::new(out, KIND_HOOK), name),
+            Command::Webhook { name, change } => change.encode(&mut Writer::new(out, KIND_WEBHOOK), name),
             Command::Signed(SignedProposal { text, signature }) => {
                 Writer::new(out, KIND_SIGNED).text(1, text).bytes(2, signature);
             }
@@ -408,9 +408,9 @@ impl Codec for Command {
                 encoded.end()?;
                 Command::AccessBy { change, requester: Requester::decode(&mut fields)? }
             }
-            KIND_HOOK => {
-                let (name, change) = HookChange::decode(&mut fields)?;
-                Command::Hook { name, change }
+            KIND_WEBHOOK => {
+                let (name, change) = WebhookChange::decode(&mut fields)?;
+                Command::Webhook { name, change }
             }
             KIND_SIGNED => Command::Signed(SignedProposal {
                 text: fields.string(1)?,
@@ -471,7 +471,7 @@ pub(crate) fn decode_all<T: Codec>(mut rest: &[u8], outer: u8) -> Result<Vec<T>,
     let mut values = Vec::new();
     while !rest.is_empty() {
         let bytes = take_bytes(&mut rest)?;
-        if bytes.get(1) == Some(&outer) || values.len() == TRANSACTION_STEPS_MAX {
+        if bytes.get(1) == Some(&outer) || values.len() == MAX_TRANSACTION_STEPS {
             return Err(fail("a transaction within a transaction, or one with too many steps"));
         }
         values.push(T::decode(&Bytes::copy_from_slice(bytes))?);
@@ -503,5 +503,5 @@ const KIND_DELETE: u8 = 9;
 const KIND_TRANSACT: u8 = 10;
 const KIND_DROP: u8 = 11;
 const KIND_MIGRATE: u8 = 12;
-const KIND_HOOK: u8 = 13;
+const KIND_WEBHOOK: u8 = 13;
 const KIND_ACCESS_BY: u8 = 14;

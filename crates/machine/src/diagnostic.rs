@@ -100,13 +100,13 @@ impl Diagnostic {
 /// Cuts a long source line to an excerpt around `column`. Returns the excerpt and the number of characters cut from the start.
 /// Control characters are replaced, so that a source cannot send escape sequences to the terminal.
 fn window(line: &str, column: usize) -> (String, usize) {
-    let shift = if column > LINE_CHARS_MAX * 3 / 4 { column - LINE_CHARS_MAX / 2 } else { 0 };
-    let shown = line.chars().skip(shift).take(LINE_CHARS_MAX);
+    let shift = if column > MAX_LINE_CHARS * 3 / 4 { column - MAX_LINE_CHARS / 2 } else { 0 };
+    let shown = line.chars().skip(shift).take(MAX_LINE_CHARS);
     (shown.map(|c| if c.is_control() && c != '\t' { '\u{fffd}' } else { c }).collect(), shift)
 }
 
 /// The maximum length of a source line in a diagnostic, in characters.
-const LINE_CHARS_MAX: usize = 160;
+const MAX_LINE_CHARS: usize = 160;
 
 /// Collects the faults and warnings of one source. `finish` converts their byte positions into lines and columns.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ pub(crate) struct Report {
     warnings: Findings,
 }
 
-/// A list of faults or of warnings. It stores the first [`DIAGNOSTICS_MAX`] items and only counts the rest.
+/// A list of faults or of warnings. It stores the first [`MAX_DIAGNOSTICS`] items and only counts the rest.
 #[derive(Debug, Default)]
 struct Findings {
     kept: Vec<Finding>,
@@ -132,7 +132,7 @@ struct Finding {
 }
 
 /// The maximum number of faults, and of warnings, that a check reports.
-const DIAGNOSTICS_MAX: usize = 100;
+const MAX_DIAGNOSTICS: usize = 100;
 
 impl Report {
     pub(crate) fn new(format: Format) -> Report {
@@ -157,14 +157,14 @@ impl Report {
         !self.faults.kept.is_empty()
     }
 
-    /// Builds a "did you mean" hint for the misspelt `word`. Returns `None` once `DIAGNOSTICS_MAX` faults were reported, because comparing thousands
+    /// Builds a "did you mean" hint for the misspelt `word`. Returns `None` once `MAX_DIAGNOSTICS` faults were reported, because comparing thousands
     /// of wrong names with all valid names would take minutes.
     pub(crate) fn suggestion<'a>(
         &self,
         word: &str,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Option<String> {
-        if self.faults.kept.len() >= DIAGNOSTICS_MAX {
+        if self.faults.kept.len() >= MAX_DIAGNOSTICS {
             return None;
         }
         did_you_mean(word, names).map(|name| format!("did you mean {name:?}?"))
@@ -185,7 +185,7 @@ impl Report {
 
 impl Findings {
     fn add(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
-        if self.kept.len() >= DIAGNOSTICS_MAX {
+        if self.kept.len() >= MAX_DIAGNOSTICS {
             self.beyond += 1;
             return;
         }

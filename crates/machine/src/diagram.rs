@@ -102,9 +102,9 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
     let labels = definition.states().map(label).collect::<Vec<_>>();
     // A box is as wide as the longest label, plus padding on both sides.
     let longest = labels.iter().map(|label| label.chars().count()).max().unwrap_or_default();
-    let box_width = (longest * LETTER + 30).max(WIDTH_MIN);
+    let box_width = (longest * LETTER + 30).max(MIN_WIDTH);
     let mut notes = Vec::new();
-    let (content, width, height) = if joined.len() > ARROWS_LEN_MAX {
+    let (content, width, height) = if joined.len() > MAX_ARROWS_LEN {
         notes.push("a point: from the state of its row to that of its column".to_owned());
         matrix(&labels, &joined, box_width)
     } else {
@@ -235,14 +235,14 @@ fn graph(
 
 const MARGIN: usize = 64;
 /// The minimum width of a state's box, in pixels.
-const WIDTH_MIN: usize = 150;
+const MIN_WIDTH: usize = 150;
 const HEIGHT: usize = 40;
 /// A generous estimate of the width of a letter, in pixels.
 const LETTER: usize = 8;
 /// The space between two columns.
 const SPACE: usize = 150;
 /// A machine with more arrows than this is drawn as a table.
-const ARROWS_LEN_MAX: usize = 30;
+const MAX_ARROWS_LEN: usize = 30;
 const CELL: usize = 26;
 const ROW: usize = 80;
 /// The vertical spacing of backward arrows, which run below the states, in pixels.

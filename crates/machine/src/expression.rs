@@ -8,9 +8,9 @@ use crate::meter::Meter;
 use crate::parse_expression::{self, Mistake};
 
 /// The maximum size of an expression, and of each text that it computes, in bytes.
-pub(crate) const EXPRESSION_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
 /// The maximum number of nested operations.
-pub(crate) const EXPRESSION_DEPTH_MAX: u32 = 32;
+pub(crate) const MAX_EXPRESSION_DEPTH: u32 = 32;
 
 /// A parsed and type-checked expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -255,13 +255,13 @@ impl Evaluation<'_> {
             (Binary::EndsWith, Data::Text(text), Data::Text(part)) => Data::Bool(text.ends_with(&*part)),
             (Binary::Contains, Data::Text(text), Data::Text(part)) => Data::Bool(text.contains(&*part)),
             (Binary::Add, Data::Text(one), Data::Text(other)) => {
-                if one.len() + other.len() > EXPRESSION_BYTES_MAX {
+                if one.len() + other.len() > MAX_EXPRESSION_BYTES {
                     return Err(fail(ExpressionFault::TooLong));
                 }
                 Data::Text([&*one, &*other].concat().into())
             }
             (Binary::Add, Data::List(one), Data::List(other)) => {
-                if one.len() + other.len() > EXPRESSION_BYTES_MAX {
+                if one.len() + other.len() > MAX_EXPRESSION_BYTES {
                     return Err(fail(ExpressionFault::TooLong));
                 }
                 Data::List(one.iter().chain(other.iter()).cloned().collect())

@@ -94,10 +94,10 @@ impl Feed {
         let Some(end) = self.end() else { return };
         event.sub = if end.index == event.stamp.index { end.sub + 1 } else { 0 };
         self.bytes += event.bytes();
-        match self.chunks.back_mut().filter(|chunk| chunk.len() < CHUNK_LEN_MAX) {
+        match self.chunks.back_mut().filter(|chunk| chunk.len() < MAX_CHUNK_LEN) {
             Some(chunk) => Arc::make_mut(chunk).push(event),
             None => {
-                let mut chunk = Vec::with_capacity(CHUNK_LEN_MAX);
+                let mut chunk = Vec::with_capacity(MAX_CHUNK_LEN);
                 chunk.push(event);
                 self.chunks.push_back(Arc::new(chunk));
             }
@@ -172,9 +172,9 @@ impl Feed {
         }
     }
 
-    /// Evicts the oldest events until the feed uses at most `bytes_max` bytes.
-    pub(crate) fn keep_within(&mut self, bytes_max: usize) {
-        while self.bytes > bytes_max {
+    /// Evicts the oldest events until the feed uses at most `max_bytes` bytes.
+    pub(crate) fn keep_within(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes {
             let chunk = self.chunks.front().expect("only events take memory");
             let event = &chunk[self.skipped];
             (self.bytes, self.gone) = (self.bytes - event.bytes(), Some(event.place()));
@@ -329,7 +329,7 @@ impl Names {
 }
 
 /// The maximum number of events in a chunk. Copying a chunk takes a few microseconds.
-const CHUNK_LEN_MAX: usize = 256;
+const MAX_CHUNK_LEN: usize = 256;
 /// Events are added to a snapshot record until it reaches this size, in bytes.
 const PART_BYTES: usize = 64 << 10;
 /// The estimated memory of an event without its strings, in bytes.

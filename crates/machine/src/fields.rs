@@ -14,11 +14,11 @@ use crate::value::{Member, Value, member};
 use crate::wording::join;
 
 /// The maximum number of fields of a context or of a payload.
-pub const FIELDS_MAX: usize = 64;
+pub const MAX_FIELDS: usize = 64;
 /// The maximum length of a field's value: characters for a string, items for a list.
-const LENGTH_MAX: i64 = 4_096;
+const MAX_LENGTH: i64 = 4_096;
 /// The maximum size of all values of an instance, in bytes. Lists can grow with each transition.
-const CONTEXT_BYTES_MAX: usize = 256 * 1024;
+const MAX_CONTEXT_BYTES: usize = 256 * 1024;
 
 /// The declaration of a context field or a payload field: name, type, default and bounds.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Field {
     pub(crate) min: Option<i64>,
     pub(crate) max: Option<i64>,
     /// The maximum number of characters or items.
-    pub(crate) length_max: Option<i64>,
+    pub(crate) max_length: Option<i64>,
 }
 
 /// The reason why a value is invalid for its field. The log stores variants by number, so add new variants at the end.
@@ -107,7 +107,7 @@ impl Field {
             FieldFault::Missing | FieldFault::Type => Some(self.kind.name().to_owned()),
             FieldFault::TooSmall => self.min.map(digits),
             FieldFault::TooLarge => self.max.map(digits),
-            FieldFault::TooLong => Some(digits(self.length_max.unwrap_or(LENGTH_MAX))),
+            FieldFault::TooLong => Some(digits(self.max_length.unwrap_or(MAX_LENGTH))),
             FieldFault::Unknown | FieldFault::TooMuch => None,
         };
         Misfit { field: self.name.clone(), fault, wanted }
@@ -115,7 +115,7 @@ impl Field {
 
     /// Checks a value against the type and the bounds of the field.
     pub(crate) fn check(&self, value: &Data) -> Result<(), FieldFault> {
-        let (kind, length_max) = (value.kind(), self.length_max.unwrap_or(LENGTH_MAX));
+        let (kind, max_length) = (value.kind(), self.max_length.unwrap_or(MAX_LENGTH));
         let is_optional = self.default == Some(Data::Null);
         match value {
             Data::Null if is_optional => Ok(()),
@@ -123,11 +123,11 @@ impl Field {
             Data::Int(number) if self.min.is_some_and(|min| *number < min) => Err(FieldFault::TooSmall),
             Data::Int(number) if self.max.is_some_and(|max| *number > max) => Err(FieldFault::TooLarge),
             Data::Text(text)
-                if text.len() as i64 > length_max && text.chars().count() as i64 > length_max =>
+                if text.len() as i64 > max_length && text.chars().count() as i64 > max_length =>
             {
                 Err(FieldFault::TooLong)
             }
-            Data::List(items) if items.len() as i64 > length_max => Err(FieldFault::TooLong),
+            Data::List(items) if items.len() as i64 > max_length => Err(FieldFault::TooLong),
             Data::Null | Data::Bool(_) | Data::Int(_) | Data::Text(_) | Data::List(_) => Ok(()),
         }
     }
@@ -145,7 +145,7 @@ impl Field {
             Some(default) => members.push(member("default", source_of(default))),
             None => {}
         }
-        for (key, number) in [("min", self.min), ("max", self.max), ("maxLength", self.length_max)] {
+        for (key, number) in [("min", self.min), ("max", self.max), ("maxLength", self.max_length)] {
             members.extend(number.map(|number| member(key, Value::Int(number))));
         }
         Value::Object(members)
@@ -181,7 +181,7 @@ pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> R
     if let Some(unknown) = object.keys().find(|name| position(fields, name).is_none()) {
         meter.charge(SUGGESTION_COST * fields.len());
         let close = did_you_mean(unknown, fields.iter().map(|field| field.name.as_str()));
-        let (field, wanted) = (unknown.chars().take(NAME_CHARS_MAX).collect(), close.map(str::to_owned));
+        let (field, wanted) = (unknown.chars().take(MAX_NAME_CHARS).collect(), close.map(str::to_owned));
         return Err(Misfit { field, fault: FieldFault::Unknown, wanted });
     }
     let value = |field: &Field| {
@@ -197,9 +197,9 @@ pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> R
     check_size(fields, &values).map_or(Ok(values), Err)
 }
 
-/// Returns an error that names the largest field if all values together exceed `CONTEXT_BYTES_MAX`.
+/// Returns an error that names the largest field if all values together exceed `MAX_CONTEXT_BYTES`.
 pub(crate) fn check_size(fields: &[Field], values: &[Data]) -> Option<Misfit> {
-    if bytes(values) <= CONTEXT_BYTES_MAX {
+    if bytes(values) <= MAX_CONTEXT_BYTES {
         return None;
     }
     let (largest, _) = fields.iter().zip(values).max_by_key(|(_, value)| value.bytes())?;
@@ -217,7 +217,7 @@ pub(crate) fn size_cost(values: &[Data]) -> usize {
 }
 
 /// In error messages, the name of an unknown field is cut to this number of characters.
-const NAME_CHARS_MAX: usize = 64;
+const MAX_NAME_CHARS: usize = 64;
 
 /// The values as a JSON object. Optional fields that are not set are left out.
 pub(crate) fn to_json(fields: &[Field], values: &[Data]) -> Map<String, serde_json::Value> {
@@ -228,8 +228,8 @@ pub(crate) fn to_json(fields: &[Field], values: &[Data]) -> Map<String, serde_js
 /// Reads the field declarations in `found`, and sorts them by name.
 pub(crate) fn read(found: &Member, path: &str, report: &mut Report) -> Vec<Field> {
     let Some(members) = object(&found.item, path, report) else { return Vec::new() };
-    if members.len() > FIELDS_MAX {
-        let message = format!("there are {} fields, the limit is {FIELDS_MAX}", members.len());
+    if members.len() > MAX_FIELDS {
+        let message = format!("there are {} fields, the limit is {MAX_FIELDS}", members.len());
         report.fault(found.key_span, path, message, None);
         return Vec::new();
     }
@@ -244,7 +244,7 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
     let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if !is_word
         || name.is_empty()
-        || name.len() > NAME_CHARS_MAX
+        || name.len() > MAX_NAME_CHARS
         || name.starts_with(|c: char| c.is_ascii_digit())
     {
         let hint =
@@ -286,14 +286,14 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
     };
     let (min, max) = (number("min", kind == Type::Int), number("max", kind == Type::Int));
     let has_length = kind == Type::Text || kind.item().is_some();
-    let length_max = number("maxLength", has_length);
-    if let (Some(length), Some(found)) = (length_max, find(members, "maxLength"))
-        && !(1..=LENGTH_MAX).contains(&length)
+    let max_length = number("maxLength", has_length);
+    if let (Some(length), Some(found)) = (max_length, find(members, "maxLength"))
+        && !(1..=MAX_LENGTH).contains(&length)
     {
-        let message = format!("`maxLength` is between 1 and {LENGTH_MAX}");
+        let message = format!("`maxLength` is between 1 and {MAX_LENGTH}");
         report.fault(found.item.span, &join(path, "maxLength"), message, None);
     }
-    let mut field = Field { name: name.to_owned(), kind, default: None, min, max, length_max };
+    let mut field = Field { name: name.to_owned(), kind, default: None, min, max, max_length };
     default(members, path, &mut field, report);
     Some(field)
 }

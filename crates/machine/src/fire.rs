@@ -20,7 +20,7 @@ use crate::meter::{
 use crate::payload::Payload;
 use crate::reason::{Reason, ValueOf};
 use crate::suggest::did_you_mean;
-use crate::transitions::TIMEOUT_MS_MAX;
+use crate::transitions::MAX_TIMEOUT_MS;
 
 /// The inputs for deciding a proposal: the instance, the caller and the time.
 #[derive(Copy, Clone, Debug)]
@@ -128,7 +128,7 @@ fn fire_event(
 ) -> Result<Decision, Reason> {
     let state = || definition.state_name(subject.state).to_owned();
     let Some(event) = definition.event(name) else {
-        let close = did_you_mean(name, definition.events().take(SUGGESTIONS_FROM_MAX)).map(str::to_owned);
+        let close = did_you_mean(name, definition.events().take(MAX_SUGGESTIONS_FROM)).map(str::to_owned);
         return Err(Reason::UnknownEvent { event: name.to_owned(), close });
     };
     match definition.reaction(subject.state, event) {
@@ -194,7 +194,7 @@ fn force(definition: &Definition, subject: &Subject<'_>, name: &str) -> Result<D
 /// The rejection for an unknown state name, with a "did you mean" suggestion.
 pub(crate) fn unknown_state(definition: &Definition, name: &str) -> Reason {
     let names = definition.states().map(|state| definition.state_name(state));
-    let close = did_you_mean(name, names.take(SUGGESTIONS_FROM_MAX)).map(str::to_owned);
+    let close = did_you_mean(name, names.take(MAX_SUGGESTIONS_FROM)).map(str::to_owned);
     Reason::UnknownState { to: name.to_owned(), close }
 }
 
@@ -367,7 +367,7 @@ pub(crate) fn deadline(definition: &Definition, subject: &Subject<'_>) -> Result
         Some((TimeLimit::Computed(limit), _)) => {
             let scope = scope(definition, subject, &[]);
             match limit.value(&scope).map_err(|fault| Reason::no_value(limit, fault))? {
-                Data::Int(limit_ms) => u64::try_from(limit_ms).unwrap_or(0).clamp(1, TIMEOUT_MS_MAX),
+                Data::Int(limit_ms) => u64::try_from(limit_ms).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS),
                 Data::Null | Data::Bool(_) | Data::Text(_) | Data::List(_) => {
                     unreachable!("the type was checked")
                 }
@@ -407,4 +407,4 @@ pub(crate) fn time_out(definition: &Definition, subject: &Subject<'_>) -> Option
 }
 
 /// The maximum number of names that are compared for a "did you mean". It is limited because this runs in `apply`, where all other proposals wait.
-pub(crate) const SUGGESTIONS_FROM_MAX: usize = 100;
+pub(crate) const MAX_SUGGESTIONS_FROM: usize = 100;

@@ -282,7 +282,7 @@ impl Instance {
         self.bytes += stamp.bytes();
         self.revision += 1;
         self.moves.push_back(Move { from, to, cause, version: self.version, stamp });
-        if self.moves.len() > limits.transitions_per_instance_max.max(1) {
+        if self.moves.len() > limits.max_transitions_per_instance.max(1) {
             self.forget_move();
         }
         self.keep_within(limits);
@@ -294,7 +294,7 @@ impl Instance {
             Refusal { revision: self.revision, state: self.state, version: self.version, wish, code, stamp };
         self.bytes += refusal.bytes();
         self.refusals.push_back(refusal);
-        if self.refusals.len() > limits.rejections_per_instance_max {
+        if self.refusals.len() > limits.max_rejections_per_instance {
             self.forget_refusal();
         }
         self.keep_within(limits);
@@ -328,7 +328,7 @@ impl Instance {
 
     /// Removes the oldest records until the history is within its limit. The last transition always stays.
     fn keep_within(&mut self, limits: &Limits) {
-        while self.bytes > limits.history_bytes_per_instance_max {
+        while self.bytes > limits.max_history_bytes_per_instance {
             let oldest_move =
                 self.moves.front().filter(|_| self.moves.len() > 1).map(|record| record.stamp.index);
             let oldest_refusal = self.refusals.front().map(|record| record.stamp.index);

@@ -1,8 +1,8 @@
 //! Parses JSON (RFC 8259) into a tree with source positions. Libraries that keep positions either accept comments and duplicate keys, or are large.
-//! This parser accepts no comments and no trailing commas. [`DEPTH_MAX`] limits the nesting, and the caller limits the size.
+//! This parser accepts no comments and no trailing commas. [`MAX_DEPTH`] limits the nesting, and the caller limits the size.
 
 use crate::diagnostic::{Report, Span};
-use crate::value::{DEPTH_MAX, Item, Member, Trail, Value};
+use crate::value::{Item, MAX_DEPTH, Member, Trail, Value};
 use crate::wording::shown;
 
 /// Parses one JSON value; `None` after a syntax error.
@@ -48,8 +48,8 @@ impl Reader<'_, '_> {
 
     fn item(&mut self, depth: usize) -> Result<Item, Stop> {
         let start = self.at;
-        if depth > DEPTH_MAX && matches!(self.peek(), Some(b'{' | b'[')) {
-            return Err(self.stop_here(format!("nested more than {DEPTH_MAX} deep")));
+        if depth > MAX_DEPTH && matches!(self.peek(), Some(b'{' | b'[')) {
+            return Err(self.stop_here(format!("nested more than {MAX_DEPTH} deep")));
         }
         let value = match self.peek() {
             Some(b'{') => self.object(depth)?,

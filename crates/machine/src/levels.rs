@@ -12,5 +12,5 @@ pub const FEED_LEVEL: u16 = 4;
 /// The highest feature level that this version understands. Changing the effect of a command requires a new level, and the command must keep its old
 /// effect while the level of the cluster is lower.
 ///
-/// Level 2 adds the table of principals and signed proposals, level 3 contexts, guards and timeouts, level 4 the feed and hooks.
-pub const FEATURE_LEVEL_MAX: u16 = FEED_LEVEL;
+/// Level 2 adds the table of principals and signed proposals, level 3 contexts, guards and timeouts, level 4 the feed and webhooks.
+pub const MAX_FEATURE_LEVEL: u16 = FEED_LEVEL;

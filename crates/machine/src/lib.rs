@@ -25,7 +25,6 @@ mod fields;
 mod fire;
 mod format;
 mod hash;
-mod hooks;
 mod instance;
 mod json;
 mod keys;
@@ -58,31 +57,31 @@ mod transaction;
 mod transitions;
 mod validate;
 mod value;
+mod webhooks;
 mod wire;
 mod wording;
 
 pub use check_error::CheckError;
 pub use command::{
-    Command, DATA_BYTES_MAX, DEFINITION_BYTES_MAX, Proposal, TRANSACTION_STEPS_MAX, Take, Wish,
+    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Proposal, Take, Wish,
 };
 pub use definition::{BUILT_IN, Definition, InvalidDefinition, StateId};
 pub use diagnostic::{Diagnostic, Severity, Span};
 pub use expression::ExpressionFault;
 pub use feed::{FeedEvent, FeedPage};
-pub use fields::{FIELDS_MAX, FieldFault, Misfit};
+pub use fields::{FieldFault, MAX_FIELDS, Misfit};
 pub use fire::{Decision, Subject, fire};
 pub use format::Format;
 pub use hash::Hash;
-pub use hooks::{HOOK_ERROR_BYTES_MAX, HOOKS_LEN_MAX, Hook, HookChange, Hooks};
 pub use instance::Step;
-pub use levels::{CONTEXT_LEVEL, FEATURE_LEVEL_MAX, FEED_LEVEL, PRINCIPALS_LEVEL};
+pub use levels::{CONTEXT_LEVEL, FEED_LEVEL, MAX_FEATURE_LEVEL, PRINCIPALS_LEVEL};
 pub use limits::Limits;
 pub use meter::Meter;
-pub use names::{ID_BYTES_MAX, NAME_BYTES_MAX, check_id, check_name};
-pub use parse::{Checked, SOURCE_BYTES_MAX, parse, parse_bytes};
+pub use names::{MAX_ID_BYTES, MAX_NAME_BYTES, check_id, check_name};
+pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
 pub use payload::Payload;
-pub use principals::{AccessChange, GRANTS_LEN_MAX, Principal, Principals, PublicKey, Requester};
-pub use query::{Filter, LIST_SCAN_MAX, QueryError};
+pub use principals::{AccessChange, MAX_GRANTS_LEN, Principal, Principals, PublicKey, Requester};
+pub use query::{Filter, MAX_LIST_SCAN, QueryError};
 pub use quorate_api::feed::{EventFilter, Place};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
@@ -92,8 +91,9 @@ pub use registry::Registry;
 pub use reply::{
     DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply, Transacted,
 };
-pub use signed::{SIGNED_BYTES_MAX, SignatureFault, SignedProposal, Statement, is_signed};
+pub use signed::{MAX_SIGNED_BYTES, SignatureFault, SignedProposal, Statement, is_signed};
 pub use snapshot::snapshot_totals;
 pub use suggest::did_you_mean;
 pub use table_outcome::TableOutcome;
-pub use validate::{DESCRIPTION_BYTES_MAX, EVENTS_MAX, STATES_MAX, TAGS_MAX, TRANSITIONS_MAX};
+pub use validate::{MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS};
+pub use webhooks::{MAX_WEBHOOK_ERROR_BYTES, MAX_WEBHOOKS_LEN, Webhook, WebhookChange, Webhooks};

@@ -78,7 +78,7 @@ fn key_span(root: &Item, state: &str) -> Option<crate::diagnostic::Span> {
 /// Warns of integers that other JSON parsers may round.
 fn large_integers(item: &Item, trail: &mut Trail, report: &mut Report) {
     match &item.value {
-        Value::Int(number) if number.unsigned_abs() > EXACT_MAX => {
+        Value::Int(number) if number.unsigned_abs() > MAX_EXACT => {
             let message = "an integer beyond 2^53 is rounded by many readers of JSON";
             report.warning(item.span, &trail.to_string(), message, Some("write it as a string".to_owned()));
         }
@@ -101,4 +101,4 @@ fn large_integers(item: &Item, trail: &mut Trail, report: &mut Report) {
 }
 
 /// 2^53 - 1: the largest integer that every JSON parser keeps exact (RFC 7493, section 2.2).
-const EXACT_MAX: u64 = (1 << 53) - 1;
+const MAX_EXACT: u64 = (1 << 53) - 1;

@@ -30,7 +30,7 @@ use crate::value::{Member, Value};
 use crate::wording::join;
 
 /// The maximum number of instances that one command migrates. It bounds the time that other commands wait.
-const MOVES_MAX: usize = 1_000;
+const MAX_MOVES: usize = 1_000;
 
 impl States<'_, '_> {
     /// Reads the `migrate` section: the rules for moving instances of an older version to this version.
@@ -196,7 +196,7 @@ impl Registry {
             meter.charge(machine.versions[&version].state_count() / ITEMS_PER_UNIT);
             let places = machine.places_of(version);
             while let Some(oldest) = self.agenda.oldest(&name, &places, last.as_ref()).cloned() {
-                if looked_at == MOVES_MAX || meter.is_exhausted() {
+                if looked_at == MAX_MOVES || meter.is_exhausted() {
                     reply.next = Some(write_cursor(version, last.as_ref()));
                     break 'batch;
                 }

@@ -1,9 +1,9 @@
 //! The rules for names and ids.
 
 /// The maximum length of the name of a machine, a state or an event, in bytes.
-pub const NAME_BYTES_MAX: usize = 64;
+pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of an instance id, in bytes.
-pub const ID_BYTES_MAX: usize = 256;
+pub const MAX_ID_BYTES: usize = 256;
 
 /// Checks the name of a machine, a state or an event: 1 to 64 ASCII letters, digits, `_` or `-`.
 ///
@@ -13,8 +13,8 @@ pub fn check_name(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Err("a name is empty".to_owned());
     }
-    if text.len() > NAME_BYTES_MAX {
-        return Err(format!("a name has {} bytes, the limit is {NAME_BYTES_MAX}", text.len()));
+    if text.len() > MAX_NAME_BYTES {
+        return Err(format!("a name has {} bytes, the limit is {MAX_NAME_BYTES}", text.len()));
     }
     match text.chars().find(|c| !c.is_ascii_alphanumeric() && *c != '_' && *c != '-') {
         Some(other) => {
@@ -39,8 +39,8 @@ pub fn check_id(text: &str) -> Result<(), String> {
     {
         return Err("an id consists of blanks only".to_owned());
     }
-    if text.len() > ID_BYTES_MAX {
-        return Err(format!("an id has {} bytes, the limit is {ID_BYTES_MAX}", text.len()));
+    if text.len() > MAX_ID_BYTES {
+        return Err(format!("an id has {} bytes, the limit is {MAX_ID_BYTES}", text.len()));
     }
     if text == "." || text == ".." {
         return Err(format!("{text:?} cannot be an id, because it has a special meaning in a URL"));

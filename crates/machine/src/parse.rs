@@ -9,7 +9,7 @@ use crate::lint::lint;
 use crate::{json, toml_tree, validate};
 
 /// The maximum size of the source of a definition, in bytes.
-pub const SOURCE_BYTES_MAX: usize = 1024 * 1024;
+pub const MAX_SOURCE_BYTES: usize = 1024 * 1024;
 
 /// The result of parsing and checking a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,11 +36,11 @@ impl Checked {
     }
 }
 
-/// Parses and checks a definition. A text longer than [`SOURCE_BYTES_MAX`] is not parsed, and is reported as a single fault.
+/// Parses and checks a definition. A text longer than [`MAX_SOURCE_BYTES`] is not parsed, and is reported as a single fault.
 pub fn parse(text: &str, format: Format) -> Checked {
     let mut report = Report::new(format);
-    if text.len() > SOURCE_BYTES_MAX {
-        let message = format!("the definition has {} bytes, the limit is {SOURCE_BYTES_MAX}", text.len());
+    if text.len() > MAX_SOURCE_BYTES {
+        let message = format!("the definition has {} bytes, the limit is {MAX_SOURCE_BYTES}", text.len());
         report.fault(Span::default(), "", message, None);
         return finish(None, report, text);
     }

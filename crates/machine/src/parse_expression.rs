@@ -9,7 +9,7 @@
 //! ```
 
 use crate::data::{Data, Type};
-use crate::expression::{Binary, EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_MAX, Node, Operation};
+use crate::expression::{Binary, MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH, Node, Operation};
 use crate::fields::Field;
 use crate::suggest::did_you_mean;
 
@@ -33,7 +33,7 @@ pub(crate) struct Mistake {
 /// Parses an expression. Returns its operations and its type.
 pub(crate) fn parse(text: &str, names: Names<'_>) -> Result<(Node, Type), Mistake> {
     let mistake = |what: &str| Mistake { start: 0, end: text.len(), what: what.to_owned(), hint: None };
-    if text.len() > EXPRESSION_BYTES_MAX {
+    if text.len() > MAX_EXPRESSION_BYTES {
         return Err(mistake("the expression has more than 4,096 bytes"));
     }
     let mut parser = Parser { text, names, start: 0, end: 0, token: Token::End, nested: 0 };
@@ -336,8 +336,8 @@ impl<'a> Parser<'a, '_> {
     }
 
     fn operation(&self, at: usize, kind: Type, below: u32, what: Operation) -> Result<Typed, Mistake> {
-        if below >= EXPRESSION_DEPTH_MAX {
-            return Err(self.mistake_at(at, format!("more than {EXPRESSION_DEPTH_MAX} nested operations")));
+        if below >= MAX_EXPRESSION_DEPTH {
+            return Err(self.mistake_at(at, format!("more than {MAX_EXPRESSION_DEPTH} nested operations")));
         }
         Ok(Typed { node: Node { at, what }, kind, depth: below + 1 })
     }
@@ -345,7 +345,7 @@ impl<'a> Parser<'a, '_> {
     /// Increments the nesting depth and fails above the limit, so that the recursive parser cannot overflow the stack.
     fn deeper(&mut self) -> Result<(), Mistake> {
         self.nested += 1;
-        if self.nested > 2 * EXPRESSION_DEPTH_MAX {
+        if self.nested > 2 * MAX_EXPRESSION_DEPTH {
             return Err(self.mistake_at(self.start, "too many nested parentheses".to_owned()));
         }
         Ok(())

@@ -17,14 +17,14 @@ use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_text};
 pub struct Principal {
     /// The SHA-256 of the principal's token. `None`: the principal authenticates with a client certificate that carries its name.
     pub token: Option<Hash>,
-    /// The roles of the principal. Invariant: at most [`GRANTS_LEN_MAX`].
+    /// The roles of the principal. Invariant: at most [`MAX_GRANTS_LEN`].
     pub grants: Vec<Grant>,
     /// The public key that verifies the principal's signed proposals.
     pub key: Option<PublicKey>,
 }
 
 /// The maximum size of the id of a cluster, in bytes.
-const CLUSTER_BYTES_MAX: usize = 64;
+const MAX_CLUSTER_BYTES: usize = 64;
 
 /// The public key of a principal.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +45,7 @@ impl PublicKey {
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Option<PublicKey>, DecodeError> {
         let Some(bytes) = fields.optional(4) else { return Ok(None) };
         let cluster = fields.string(5)?;
-        if cluster.len() > CLUSTER_BYTES_MAX {
+        if cluster.len() > MAX_CLUSTER_BYTES {
             return Err(fail("the id of a cluster is too long"));
         }
         Ok(Some(PublicKey { bytes: exactly(bytes, "a public key")?, cluster }))
@@ -179,7 +179,7 @@ impl Principals {
     }
 
     /// Applies a validated change to the table of principals.
-    pub(crate) fn apply(&mut self, change: AccessChange, principals_max: usize) -> TableOutcome {
+    pub(crate) fn apply(&mut self, change: AccessChange, max_principals: usize) -> TableOutcome {
         match change {
             AccessChange::Revoke { name } => {
                 if self.0.contains_key(&name) {
@@ -208,8 +208,8 @@ impl Principals {
                     }
                     Some(_) => TableOutcome::Exists,
                     None if token_used => TableOutcome::Exists,
-                    None if self.len() >= principals_max => {
-                        TableOutcome::LimitReached { len_max: principals_max }
+                    None if self.len() >= max_principals => {
+                        TableOutcome::LimitReached { max_len: max_principals }
                     }
                     None => {
                         Arc::make_mut(&mut self.0).insert(name, principal);
@@ -240,8 +240,8 @@ impl AccessChange {
             AccessChange::Add { name, principal } => {
                 check_principal(name).map_err(malformed)?;
                 let grants = &principal.grants;
-                if grants.is_empty() || grants.len() > GRANTS_LEN_MAX {
-                    let detail = format!("{} roles: a principal has 1 to {GRANTS_LEN_MAX}", grants.len());
+                if grants.is_empty() || grants.len() > MAX_GRANTS_LEN {
+                    let detail = format!("{} roles: a principal has 1 to {MAX_GRANTS_LEN}", grants.len());
                     return Err(malformed(detail));
                 }
                 grants.iter().try_for_each(|grant| match grant.to_string().parse::<Grant>() {
@@ -272,7 +272,7 @@ pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<(String, Principal), Dec
     let (name, mut rest) = (fields.string(1)?, fields.bytes(2)?);
     let mut grants = Vec::new();
     while !rest.is_empty() {
-        if grants.len() == GRANTS_LEN_MAX {
+        if grants.len() == MAX_GRANTS_LEN {
             return Err(fail("a principal has too many roles"));
         }
         grants.push(take_text(&mut rest)?.parse().map_err(|what: String| fail(what))?);
@@ -282,4 +282,4 @@ pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<(String, Principal), Dec
 }
 
 /// The maximum number of roles of one principal.
-pub const GRANTS_LEN_MAX: usize = 16;
+pub const MAX_GRANTS_LEN: usize = 16;

@@ -178,7 +178,7 @@ impl Registry {
 
     /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if `Filter::before_ms` is set. If more instances may
     /// follow, also returns the value of `after` for the next page. A page may be shorter than `limit`, because one call scans at most
-    /// [`LIST_SCAN_MAX`] instances, and fewer if the condition is expensive.
+    /// [`MAX_LIST_SCAN`] instances, and fewer if the condition is expensive.
     ///
     /// # Errors
     /// If the machine or the state does not exist, or the condition is not valid.
@@ -195,7 +195,7 @@ impl Registry {
         }
         let condition = Condition::new(filter.condition.as_deref(), found, filter.now_ms, &Meter::default());
         let mut condition = condition.map_err(|what| QueryError::Condition { what })?;
-        let meter = Meter::new(LIST_SCAN_MAX);
+        let meter = Meter::new(MAX_LIST_SCAN);
         let by_age = filter.before_ms.map(|before_ms| self.by_age(found, filter, before_ms, after));
         let by_id = found.instances.after(after).map(|(id, instance)| (id.to_string(), id, instance));
         let range: Box<dyn Iterator<Item = (String, &Arc<str>, &Arc<Instance>)>> = match by_age {
@@ -397,7 +397,7 @@ impl Registry {
             return Err(QueryError::Gone);
         }
         let (mut events, mut through) = (Vec::new(), place);
-        for event in self.feed.after(place).take(FEED_SCAN_MAX) {
+        for event in self.feed.after(place).take(MAX_FEED_SCAN) {
             if events.len() == limit {
                 break;
             }
@@ -480,9 +480,9 @@ fn refused(machine: &Machine, refusal: &Refusal) -> HistoryRecord<String> {
 }
 
 /// The maximum number of instances that one call of [`Registry::list`] looks at. It is limited because `apply` waits while a read runs.
-pub const LIST_SCAN_MAX: usize = 100_000;
+pub const MAX_LIST_SCAN: usize = 100_000;
 /// A history page ends when its proposal data reaches this size, in bytes. Limiting only the number of records would allow huge pages.
 const HISTORY_PAGE_BYTES: usize = 4 << 20;
 
 /// The maximum number of events that one call of [`Registry::feed_after`] looks at.
-const FEED_SCAN_MAX: usize = 20_000;
+const MAX_FEED_SCAN: usize = 20_000;

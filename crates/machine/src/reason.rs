@@ -41,7 +41,7 @@ pub enum Reason {
         /// The number of instances.
         instances: u64,
         /// The maximum number of instances.
-        instances_max: u64,
+        max_instances: u64,
     },
     /// No state of the machine handles the event.
     UnknownEvent {
@@ -147,7 +147,7 @@ pub enum Reason {
         /// The estimated memory of all instances and definitions, in bytes.
         bytes: u64,
         /// The memory limit, in bytes.
-        bytes_max: u64,
+        max_bytes: u64,
     },
     /// The machine cannot be deleted, because it still has instances.
     InUse {
@@ -232,8 +232,8 @@ impl Reason {
                 format!("machine {machine:?} has no instance {}", shown(id))
             }
             Reason::Exists { id } => format!("instance {} exists already", shown(id)),
-            Reason::Full { instances, instances_max } => {
-                format!("the cluster has {}, the limit is {instances_max}", counted(*instances))
+            Reason::Full { instances, max_instances } => {
+                format!("the cluster has {}, the limit is {max_instances}", counted(*instances))
             }
             Reason::UnknownEvent { event, close } => {
                 format!("no state handles event {}{}", shown(event), hint(close.as_deref()))
@@ -260,8 +260,8 @@ impl Reason {
                     format!("after the migration ctx.{} would be invalid: it {misfit}", misfit.field)
                 }
             },
-            Reason::Heavy { bytes, bytes_max } => {
-                format!("instances and definitions take {bytes} bytes, the limit is {bytes_max}")
+            Reason::Heavy { bytes, max_bytes } => {
+                format!("instances and definitions take {bytes} bytes, the limit is {max_bytes}")
             }
             Reason::InUse { instances } => format!("the machine has {}", counted(*instances)),
             Reason::Condition { what } => format!("where: {what}"),
@@ -291,8 +291,8 @@ impl Reason {
             Reason::UnknownMachine { machine, close } => put(writer, 0, [Some(machine), close.as_ref()]),
             Reason::UnknownInstance { machine, id } => put(writer, 1, [Some(machine), Some(id)]),
             Reason::Exists { id } => put(writer, 2, [Some(id), None]),
-            Reason::Full { instances, instances_max } => {
-                put(writer, 3, [None, None]).number(11, *instances).number(12, *instances_max)
+            Reason::Full { instances, max_instances } => {
+                put(writer, 3, [None, None]).number(11, *instances).number(12, *max_instances)
             }
             Reason::UnknownEvent { event, close } => put(writer, 4, [Some(event), close.as_ref()]),
             Reason::NotHandled { state, event } => put(writer, 5, [Some(state), Some(event)]),
@@ -314,8 +314,8 @@ impl Reason {
                 let writer = put(writer, 14, [Some(field), wanted.as_ref()]);
                 writer.number(11, *of as u64).number(12, *fault as u64)
             }
-            Reason::Heavy { bytes, bytes_max } => {
-                put(writer, 21, [None, None]).number(11, *bytes).number(12, *bytes_max)
+            Reason::Heavy { bytes, max_bytes } => {
+                put(writer, 21, [None, None]).number(11, *bytes).number(12, *max_bytes)
             }
             Reason::InUse { instances } => put(writer, 22, [None, None]).number(11, *instances),
             Reason::OverBudget => put(writer, 23, [None, None]),
@@ -343,7 +343,7 @@ impl Reason {
             0 => Reason::UnknownMachine { machine: fields.string(9)?, close: fields.optional_string(10)? },
             1 => Reason::UnknownInstance { machine: fields.string(9)?, id: fields.string(10)? },
             2 => Reason::Exists { id: fields.string(9)? },
-            3 => Reason::Full { instances: fields.number(11)?, instances_max: fields.number(12)? },
+            3 => Reason::Full { instances: fields.number(11)?, max_instances: fields.number(12)? },
             4 => Reason::UnknownEvent { event: fields.string(9)?, close: fields.optional_string(10)? },
             5 => Reason::NotHandled { state: fields.string(9)?, event: fields.string(10)? },
             6 => Reason::NoWay { state: fields.string(9)?, to: fields.string(10)? },
@@ -381,7 +381,7 @@ impl Reason {
                 max: fields.number(11)?,
                 group: fields.string(10)?,
             },
-            21 => Reason::Heavy { bytes: fields.number(11)?, bytes_max: fields.number(12)? },
+            21 => Reason::Heavy { bytes: fields.number(11)?, max_bytes: fields.number(12)? },
             22 => Reason::InUse { instances: fields.number(11)? },
             23 => Reason::OverBudget,
             other => return Err(fail(format!("reason {other} of a rejection is not known to this version"))),

@@ -15,12 +15,11 @@ use crate::definition::Definition;
 use crate::feed::{Feed, Kind};
 use crate::fields::{self, parse_object, read_values};
 use crate::fire::{
-    Decision, Others, SUGGESTIONS_FROM_MAX, Subject, admit, deadline, fire, group_cost, time_out,
+    Decision, MAX_SUGGESTIONS_FROM, Others, Subject, admit, deadline, fire, group_cost, time_out,
 };
 use crate::hash::Hash;
-use crate::hooks::{HookChange, Hooks};
 use crate::instance::{Cause, Extra, Instance, Stamp, Step};
-use crate::levels::{CONTEXT_LEVEL, FEATURE_LEVEL_MAX, PRINCIPALS_LEVEL};
+use crate::levels::{CONTEXT_LEVEL, MAX_FEATURE_LEVEL, PRINCIPALS_LEVEL};
 use crate::limits::Limits;
 use crate::machine::Machine;
 use crate::meter::{Meter, WRITE_COST};
@@ -31,6 +30,7 @@ use crate::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, Table
 use crate::snapshot;
 use crate::suggest::did_you_mean;
 use crate::table_outcome::TableOutcome;
+use crate::webhooks::{WebhookChange, Webhooks};
 
 /// All definitions and instances. It always has the built-in machine `lifecycle`.
 ///
@@ -50,7 +50,7 @@ pub struct Registry {
     /// The size of all definitions, in bytes.
     pub(crate) definitions_bytes: u64,
     pub(crate) feed: Feed,
-    pub(crate) hooks: Hooks,
+    pub(crate) webhooks: Webhooks,
 }
 
 impl Default for Registry {
@@ -75,7 +75,7 @@ impl Registry {
             agenda: Agenda::default(),
             definitions_bytes: 0,
             feed: Feed::default(),
-            hooks: Hooks::default(),
+            webhooks: Webhooks::default(),
         };
         registry.put(Arc::new(Definition::lifecycle()));
         registry
@@ -133,11 +133,11 @@ impl Registry {
             return DefineOutcome::UnknownOldState { state, version };
         }
         let definitions: usize = self.machines.values().map(|machine| machine.versions.len()).sum();
-        if definitions >= self.limits.definitions_max {
-            return DefineOutcome::LimitReached { definitions_max: self.limits.definitions_max };
+        if definitions >= self.limits.max_definitions {
+            return DefineOutcome::LimitReached { max_definitions: self.limits.max_definitions };
         }
-        if self.bytes() >= self.limits.bytes_max {
-            return DefineOutcome::Full { bytes_max: self.limits.bytes_max };
+        if self.bytes() >= self.limits.max_bytes {
+            return DefineOutcome::Full { max_bytes: self.limits.max_bytes };
         }
         DefineOutcome::New
     }
@@ -152,8 +152,8 @@ impl Registry {
     ) -> Reply {
         self.time_out(context, &name, &id, meter);
         meter.start_instance();
-        let (instances, instances_max) = (self.instances, self.limits.instances_max);
-        let (bytes, bytes_max) = (self.bytes(), self.limits.bytes_max);
+        let (instances, max_instances) = (self.instances, self.limits.max_instances);
+        let (bytes, max_bytes) = (self.bytes(), self.limits.max_bytes);
         let Some(machine) = self.machines.get(name.as_str()) else {
             return self.unknown_machine(context, &name);
         };
@@ -161,11 +161,11 @@ impl Registry {
             let instance = state_of(machine.definition_of(instance), instance);
             return reject(context, Reason::Exists { id }, Some(instance));
         }
-        if instances >= self.limits.with_reserve(instances_max, machine.total()) {
-            return reject(context, Reason::Full { instances, instances_max }, None);
+        if instances >= self.limits.with_reserve(max_instances, machine.total()) {
+            return reject(context, Reason::Full { instances, max_instances }, None);
         }
-        if bytes >= self.limits.with_reserve(bytes_max, machine.total()) {
-            return reject(context, Reason::Heavy { bytes, bytes_max }, None);
+        if bytes >= self.limits.with_reserve(max_bytes, machine.total()) {
+            return reject(context, Reason::Heavy { bytes, max_bytes }, None);
         }
         let definition = Arc::clone(machine.latest());
         let (version, state) = (definition.version(), definition.initial());
@@ -332,10 +332,10 @@ impl Registry {
         }
     }
 
-    /// Handles expired timeouts until `TIMEOUTS_LEN_MAX` or the evaluation budget is reached. The rest are handled with later log entries.
+    /// Handles expired timeouts until `MAX_TIMEOUTS_LEN` or the evaluation budget is reached. The rest are handled with later log entries.
     pub(crate) fn time_out_due(&mut self, context: &Context) {
         let meter = Meter::default();
-        for _ in 0..TIMEOUTS_LEN_MAX {
+        for _ in 0..MAX_TIMEOUTS_LEN {
             let due = self.agenda.next_due().filter(|(at_ms, ..)| *at_ms <= context.timestamp_ms);
             let Some((_, id, machine)) = due.cloned() else { return };
             self.time_out(context, &machine, &id, &meter);
@@ -413,7 +413,7 @@ impl Registry {
             Some(change) => match requester.and_then(|requester| self.principals.refusal(&change, requester))
             {
                 Some(refusal) => refusal,
-                None => self.principals.apply(change, self.limits.principals_max),
+                None => self.principals.apply(change, self.limits.max_principals),
             },
             None => TableOutcome::Invalid,
         };
@@ -422,14 +422,14 @@ impl Registry {
     }
 
     /// A copy of the table of webhooks. Later commands do not affect the copy.
-    pub fn hooks(&self) -> Hooks {
-        self.hooks.clone()
+    pub fn webhooks(&self) -> Webhooks {
+        self.webhooks.clone()
     }
 
-    fn change_hook(&mut self, context: &Context, change: Option<(String, HookChange)>) -> Reply {
+    fn change_webhook(&mut self, context: &Context, change: Option<(String, WebhookChange)>) -> Reply {
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         let outcome = match (change, self.feed_end()) {
-            (Some((name, change)), Some(end)) => self.hooks.apply(index, name, change, end),
+            (Some((name, change)), Some(end)) => self.webhooks.apply(index, name, change, end),
             _ => TableOutcome::Invalid,
         };
         Reply::Table(TableChanged { outcome, index, term })
@@ -440,9 +440,9 @@ impl Registry {
         reject(context, Reason::UnknownMachine { machine: name.to_owned(), close }, None)
     }
 
-    /// Suggests an existing machine name that is similar to `name`. Compares at most `SUGGESTIONS_FROM_MAX` names.
+    /// Suggests an existing machine name that is similar to `name`. Compares at most `MAX_SUGGESTIONS_FROM` names.
     pub(crate) fn suggest_machine(&self, name: &str) -> Option<&str> {
-        did_you_mean(name, self.machines.keys().take(SUGGESTIONS_FROM_MAX).map(AsRef::as_ref))
+        did_you_mean(name, self.machines.keys().take(MAX_SUGGESTIONS_FROM).map(AsRef::as_ref))
     }
 }
 
@@ -501,7 +501,7 @@ pub(crate) fn reject(context: &Context, reason: Reason, instance: Option<Instanc
 const FORCED: &str = "(force)";
 
 /// The maximum number of expired instance timeouts that are handled when one log entry is applied. The limit keeps later proposals from waiting too long.
-const TIMEOUTS_LEN_MAX: usize = 1_000;
+const MAX_TIMEOUTS_LEN: usize = 1_000;
 
 impl Registry {
     /// Validates and applies a command, and returns its reply. Applying a proposal takes about a microsecond.
@@ -543,8 +543,8 @@ impl Registry {
             (Command::AccessBy { change, requester }, refusal) => {
                 self.change_access(context, refusal.is_none().then_some(change), Some(&requester))
             }
-            (Command::Hook { name, change }, refusal) => {
-                self.change_hook(context, refusal.is_none().then_some((name, change)))
+            (Command::Webhook { name, change }, refusal) => {
+                self.change_webhook(context, refusal.is_none().then_some((name, change)))
             }
             (
                 Command::Create { .. }
@@ -565,14 +565,14 @@ impl StateMachine for Registry {
     type Command = Command;
     type Reply = Reply;
 
-    fn feature_level_max(&self) -> u16 {
-        FEATURE_LEVEL_MAX
+    fn max_feature_level(&self) -> u16 {
+        MAX_FEATURE_LEVEL
     }
 
     fn apply(&mut self, context: &Context, command: Command) -> Reply {
         self.feed.begin(context);
         let reply = self.decide(context, command);
-        self.feed.keep_within(self.limits.feed_bytes_max);
+        self.feed.keep_within(self.limits.max_feed_bytes);
         reply
     }
 
@@ -583,7 +583,7 @@ impl StateMachine for Registry {
     fn wake(&mut self, context: &Context) {
         self.feed.begin(context);
         self.time_out_due(context);
-        self.feed.keep_within(self.limits.feed_bytes_max);
+        self.feed.keep_within(self.limits.max_feed_bytes);
     }
 
     /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few thousand pointers for a million instances. A chunk
@@ -601,7 +601,7 @@ impl StateMachine for Registry {
             agenda: Agenda::default(),
             definitions_bytes: 0,
             feed: self.feed.clone(),
-            hooks: self.hooks.clone(),
+            webhooks: self.webhooks.clone(),
         };
         Box::new(move |out| snapshot::write(&copy, out))
     }

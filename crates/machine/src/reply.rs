@@ -24,7 +24,7 @@ pub enum Reply {
     Ignored(Ignored),
     /// The command was rejected.
     Rejected(Rejected),
-    /// The reply to an `Access` command, which changes the principals, or to a `Hook` command, which changes a webhook.
+    /// The reply to an `Access` command, which changes the principals, or to a `Webhook` command, which changes a webhook.
     Table(TableChanged),
     /// Reply to `Take`: an instance was found and has made the transition.
     Taken(TakenReply),
@@ -95,10 +95,10 @@ pub struct TakenReply {
     pub context: Option<String>,
 }
 
-/// The reply to `Access` and `Hook`, which change the table of principals and the table of hooks.
+/// The reply to `Access` and `Webhook`, which change the table of principals and the table of webhooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableChanged {
-    /// Whether the command has changed the principals or hooks, or why it has not.
+    /// Whether the command has changed the principals or webhooks, or why it has not.
     pub outcome: TableOutcome,
     /// The log index of the command.
     pub index: u64,
@@ -157,12 +157,12 @@ pub enum DefineOutcome {
     /// The registry has reached its limit of definitions.
     LimitReached {
         /// The maximum number of definitions.
-        definitions_max: usize,
+        max_definitions: usize,
     },
     /// The instances and definitions have reached the memory limit.
     Full {
         /// The memory limit, in bytes.
-        bytes_max: u64,
+        max_bytes: u64,
     },
 }
 
@@ -350,10 +350,10 @@ fn encode_defined(defined: &Defined, out: &mut Vec<u8>) {
         DefineOutcome::NotNewer { latest } => writer.number(6, 3).number(8, *latest),
         DefineOutcome::HashMismatch { actual } => writer.number(6, 4).bytes(7, &actual.0),
         DefineOutcome::Invalid => writer.number(6, 5),
-        DefineOutcome::LimitReached { definitions_max } => {
-            writer.number(6, 6).number(8, *definitions_max as u64)
+        DefineOutcome::LimitReached { max_definitions } => {
+            writer.number(6, 6).number(8, *max_definitions as u64)
         }
-        DefineOutcome::Full { bytes_max } => writer.number(6, 7).number(8, *bytes_max),
+        DefineOutcome::Full { max_bytes } => writer.number(6, 7).number(8, *max_bytes),
         DefineOutcome::UnknownOldState { state, version } => {
             writer.number(6, 8).number(8, *version).text(9, state)
         }
@@ -373,10 +373,10 @@ fn decode_defined(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Defi
             4 => DefineOutcome::HashMismatch { actual: Hash::read(fields.bytes(7)?)? },
             5 => DefineOutcome::Invalid,
             6 => DefineOutcome::LimitReached {
-                definitions_max: usize::try_from(fields.number(8)?)
+                max_definitions: usize::try_from(fields.number(8)?)
                     .map_err(|_| fail("a limit is too large"))?,
             },
-            7 => DefineOutcome::Full { bytes_max: fields.number(8)? },
+            7 => DefineOutcome::Full { max_bytes: fields.number(8)? },
             8 => DefineOutcome::UnknownOldState { version: fields.number(8)?, state: fields.string(9)? },
             other => {
                 return Err(fail(format!("answer {other} to a definition is not known to this version")));
@@ -419,7 +419,7 @@ fn encode_access(changed: &TableChanged, out: &mut Vec<u8>) {
         TableOutcome::Done => writer.number(3, 0),
         TableOutcome::Exists => writer.number(3, 1),
         TableOutcome::Unknown => writer.number(3, 2),
-        TableOutcome::LimitReached { len_max } => writer.number(3, 3).number(4, len_max as u64),
+        TableOutcome::LimitReached { max_len } => writer.number(3, 3).number(4, max_len as u64),
         TableOutcome::Invalid => writer.number(3, 4),
         TableOutcome::Forbidden => writer.number(3, 5),
         TableOutcome::NoOperator => writer.number(3, 6),
@@ -433,7 +433,7 @@ fn decode_access(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<Table
         1 => TableOutcome::Exists,
         2 => TableOutcome::Unknown,
         3 => TableOutcome::LimitReached {
-            len_max: usize::try_from(fields.number(4)?).map_err(|_| fail("a limit is too large"))?,
+            max_len: usize::try_from(fields.number(4)?).map_err(|_| fail("a limit is too large"))?,
         },
         4 => TableOutcome::Invalid,
         5 => TableOutcome::Forbidden,

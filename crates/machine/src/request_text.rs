@@ -7,7 +7,7 @@ pub(crate) fn text_of(request: &RequestId) -> String {
     match request {
         RequestId::Session { session, sequence, .. } => {
             // This runs for each applied command. Writing the digits by hand is much faster than a format string.
-            let mut text = [b':'; SESSION_DIGITS + 1 + SEQUENCE_DIGITS_MAX];
+            let mut text = [b':'; SESSION_DIGITS + 1 + MAX_SEQUENCE_DIGITS];
             let pairs = text[..SESSION_DIGITS].as_chunks_mut::<2>().0.iter_mut();
             for (pair, byte) in pairs.zip(session.to_be_bytes()) {
                 *pair = [HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]];
@@ -28,7 +28,7 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 /// The length of a session id in hex digits.
 const SESSION_DIGITS: usize = 32;
 /// The maximum number of decimal digits in a sequence number (`u64`).
-const SEQUENCE_DIGITS_MAX: usize = 20;
+const MAX_SEQUENCE_DIGITS: usize = 20;
 
 #[cfg(test)]
 mod tests {

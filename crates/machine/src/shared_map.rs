@@ -10,7 +10,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMap<V> {
     /// The chunks of entries. Each chunk covers the ids from its key (inclusive) to the key of the next chunk (exclusive).
-    /// Invariant: the first key is the empty string, and a chunk has at most `CHUNK_LEN_MAX` entries.
+    /// Invariant: the first key is the empty string, and a chunk has at most `MAX_CHUNK_LEN` entries.
     chunks: BTreeMap<Arc<str>, Arc<BTreeMap<Arc<str>, V>>>,
     /// The number of entries. Invariant: the sum over the chunks.
     len: usize,
@@ -48,8 +48,8 @@ impl<V: Clone> SharedMap<V> {
         let chunk = Arc::make_mut(chunk);
         let before = chunk.insert(id, value);
         self.len += usize::from(before.is_none());
-        if chunk.len() > CHUNK_LEN_MAX {
-            let middle = chunk.keys().nth(CHUNK_LEN_MAX / 2).cloned().expect("a full chunk has a middle");
+        if chunk.len() > MAX_CHUNK_LEN {
+            let middle = chunk.keys().nth(MAX_CHUNK_LEN / 2).cloned().expect("a full chunk has a middle");
             let upper = chunk.split_off(&middle);
             assert!(!chunk.is_empty() && !upper.is_empty(), "both halves of a full chunk hold something");
             self.chunks.insert(middle, Arc::new(upper));
@@ -100,14 +100,14 @@ fn up_to(id: &str) -> (Bound<&str>, Bound<&str>) {
 
 /// The maximum number of key-value pairs in one chunk of a `SharedMap`. With this size, copying a chunk takes microseconds, and a million pairs need
 /// only a few thousand chunks.
-const CHUNK_LEN_MAX: usize = 512;
+const MAX_CHUNK_LEN: usize = 512;
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use super::{CHUNK_LEN_MAX, SharedMap};
+    use super::{MAX_CHUNK_LEN, SharedMap};
 
     /// Generates `count` distinct map keys in pseudo-random order.
     fn ids(count: u64) -> impl Iterator<Item = Arc<str>> {
@@ -132,7 +132,7 @@ mod tests {
     fn it_is_a_map_and_a_copy_keeps_what_it_was() {
         let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
         check(&map, &model);
-        for (id, value) in ids(3 * CHUNK_LEN_MAX as u64).zip(0..) {
+        for (id, value) in ids(3 * MAX_CHUNK_LEN as u64).zip(0..) {
             assert_eq!(map.insert(Arc::clone(&id), value), model.insert(id, value));
         }
         check(&map, &model);
@@ -148,7 +148,7 @@ mod tests {
         check(&map, &model);
         check(&copy, &then);
         assert!(copy != map && copy == copy.clone());
-        for id in ids(3 * CHUNK_LEN_MAX as u64).skip(20) {
+        for id in ids(3 * MAX_CHUNK_LEN as u64).skip(20) {
             assert_eq!(map.remove(&id), model.remove_entry(&id));
         }
         check(&map, &model);
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn a_copy_shares_all_chunks_and_a_change_copies_one() {
         let mut map = SharedMap::default();
-        for (id, value) in ids(20 * CHUNK_LEN_MAX as u64).zip(0_u64..) {
+        for (id, value) in ids(20 * MAX_CHUNK_LEN as u64).zip(0_u64..) {
             map.insert(id, value);
         }
         let copy = map.clone();

@@ -12,13 +12,13 @@ use quorate_replica::state_machine::DecodeError;
 use ring::signature::{ED25519, UnparsedPublicKey};
 
 use crate::check_error::{CheckError, at_most};
-use crate::command::{DATA_BYTES_MAX, Proposal, Wish};
+use crate::command::{MAX_DATA_BYTES, Proposal, Wish};
 use crate::hash::Hash;
 use crate::principals::Principals;
 use crate::wire::fail;
 
 /// The maximum size of a signed proposal's JSON text, in bytes. It allows for the largest proposal data, plus 8 KiB for the rest of the text.
-pub const SIGNED_BYTES_MAX: usize = DATA_BYTES_MAX + 8 * 1024;
+pub const MAX_SIGNED_BYTES: usize = MAX_DATA_BYTES + 8 * 1024;
 
 /// A signed proposal, as it is in the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -107,7 +107,7 @@ impl SignedProposal {
     /// # Errors
     /// If the text is too long, is malformed, or contains an invalid proposal.
     pub fn read(&self) -> Result<Statement, CheckError> {
-        at_most("the signed text", self.text.len(), SIGNED_BYTES_MAX)?;
+        at_most("the signed text", self.text.len(), MAX_SIGNED_BYTES)?;
         let malformed = |detail: String| CheckError::Malformed { detail: format!("signed text: {detail}") };
         let text: SignedText =
             serde_json::from_str(&self.text).map_err(|error| malformed(error.to_string()))?;

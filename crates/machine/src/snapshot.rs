@@ -9,7 +9,7 @@
 //!            4 end: the number of definitions and instances, and of principals if there are any
 //!            5 principal (from feature level 2 on): name, roles, hash of the token, public key
 //!            6 feed (from feature level 4 on): first the position of the newest evicted event, then events
-//!            7 hook (from feature level 4 on)
+//!            7 webhook (from feature level 4 on)
 //! ```
 //! Without the end record a snapshot is incomplete. The file of the snapshot has its own checksum.
 
@@ -40,13 +40,13 @@ const KIND_INSTANCE: u8 = 3;
 const KIND_END: u8 = 4;
 const KIND_PRINCIPAL: u8 = 5;
 const KIND_FEED: u8 = 6;
-const KIND_HOOK: u8 = 7;
+const KIND_WEBHOOK: u8 = 7;
 
 /// The size of the write buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The maximum size of one record in a snapshot, in bytes. Even the record of an instance with a full history is much smaller.
-const RECORD_BYTES_MAX: u32 = 64 * 1024 * 1024;
+const MAX_RECORD_BYTES: u32 = 64 * 1024 * 1024;
 
 /// Writes the registry as a snapshot.
 pub(crate) fn write(registry: &Registry, out: &mut dyn Write) -> io::Result<()> {
@@ -77,8 +77,8 @@ pub(crate) fn write(registry: &Registry, out: &mut dyn Write) -> io::Result<()> 
             writer.bytes(1, &part);
         })?;
     }
-    for (name, hook) in registry.hooks.iter() {
-        record(out, &mut buffer, KIND_HOOK, |writer| hook.encode(writer, name))?;
+    for (name, webhook) in registry.webhooks.iter() {
+        record(out, &mut buffer, KIND_WEBHOOK, |writer| webhook.encode(writer, name))?;
     }
     record(out, &mut buffer, KIND_END, |writer| {
         writer.number(1, definitions).number(2, instances);
@@ -97,7 +97,7 @@ fn record(
 ) -> io::Result<()> {
     buffer.clear();
     fill(&mut Writer::new(buffer, kind));
-    let length = u32::try_from(buffer.len()).ok().filter(|length| *length <= RECORD_BYTES_MAX);
+    let length = u32::try_from(buffer.len()).ok().filter(|length| *length <= MAX_RECORD_BYTES);
     let length =
         length.ok_or_else(|| io::Error::other("a snapshot record is larger than any instance can be"))?;
     out.write_all(&length.to_le_bytes())?;
@@ -175,7 +175,7 @@ impl Restoring {
                 self.registry.principals.restore(&name, principal)?;
             }
             KIND_FEED => self.registry.feed.restore(fields.bytes(1)?)?,
-            KIND_HOOK => self.registry.hooks.restore(&mut fields)?,
+            KIND_WEBHOOK => self.registry.webhooks.restore(&mut fields)?,
             KIND_END => {
                 let principals = fields.optional_number(3)?.unwrap_or(0);
                 let counted = (fields.number(1)?, fields.number(2)?, principals);
@@ -229,7 +229,7 @@ fn read_record(source: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<()> {
     let mut length = [0; 4];
     source.read_exact(&mut length)?;
     let length = u32::from_le_bytes(length);
-    if length > RECORD_BYTES_MAX {
+    if length > MAX_RECORD_BYTES {
         return Err(damaged("a record is too long"));
     }
     buffer.clear();

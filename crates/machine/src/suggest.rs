@@ -3,20 +3,20 @@
 /// Returns the candidate that is most similar to `word`, ignoring case; the first candidate wins a tie.
 /// The edit distance must be at most a third of the word's length (rounded up), and at most 3.
 pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let word: Vec<char> = word.chars().flat_map(char::to_lowercase).take(WORD_CHARS_MAX + 1).collect();
-    if word.is_empty() || word.len() > WORD_CHARS_MAX {
+    let word: Vec<char> = word.chars().flat_map(char::to_lowercase).take(MAX_WORD_CHARS + 1).collect();
+    if word.is_empty() || word.len() > MAX_WORD_CHARS {
         return None;
     }
-    let edits_max = (word.len().div_ceil(3)).min(EDITS_MAX);
+    let max_edits = (word.len().div_ceil(3)).min(MAX_EDITS);
     let mut best: Option<(usize, &str)> = None;
     for candidate in candidates {
         let letters = candidate.chars().flat_map(char::to_lowercase).take(ROW_LEN);
         let letters: Vec<char> = letters.collect();
-        if letters.len().abs_diff(word.len()) > edits_max {
+        if letters.len().abs_diff(word.len()) > max_edits {
             continue;
         }
-        let edits = distance(&word, &letters, edits_max);
-        if edits <= edits_max && best.is_none_or(|(least, _)| edits < least) {
+        let edits = distance(&word, &letters, max_edits);
+        if edits <= max_edits && best.is_none_or(|(least, _)| edits < least) {
             best = Some((edits, candidate));
         }
     }
@@ -24,12 +24,12 @@ pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str
 }
 
 /// Computes the edit distance of two words; an edit is an insertion, a deletion, a replacement or a swap of neighbours.
-/// Their lengths must differ by at most `edits_max`. A result above `edits_max` only means "too different".
+/// Their lengths must differ by at most `max_edits`. A result above `max_edits` only means "too different".
 ///
-/// This runs in `apply`, so it must be fast. It fills only the cells of the distance table that are within `edits_max` of the diagonal, and stops
-/// when all values in two consecutive rows exceed `edits_max`.
-fn distance(a: &[char], b: &[char], edits_max: usize) -> usize {
-    let many = edits_max + 1;
+/// This runs in `apply`, so it must be fast. It fills only the cells of the distance table that are within `max_edits` of the diagonal, and stops
+/// when all values in two consecutive rows exceed `max_edits`.
+fn distance(a: &[char], b: &[char], max_edits: usize) -> usize {
+    let many = max_edits + 1;
     let mut two_back = [many; ROW_LEN];
     let mut back: [usize; ROW_LEN] = std::array::from_fn(|column| column.min(many));
     let mut back_least = 0;
@@ -37,7 +37,7 @@ fn distance(a: &[char], b: &[char], edits_max: usize) -> usize {
         let mut row = [many; ROW_LEN];
         row[0] = i.min(many);
         let mut row_least = row[0];
-        for j in i.saturating_sub(edits_max).max(1)..=(i + edits_max).min(b.len()) {
+        for j in i.saturating_sub(max_edits).max(1)..=(i + max_edits).min(b.len()) {
             let (x, y) = (a[i - 1], b[j - 1]);
             let replace = back[j - 1] + usize::from(x != y);
             let mut least = replace.min(back[j] + 1).min(row[j - 1] + 1).min(many);
@@ -47,7 +47,7 @@ fn distance(a: &[char], b: &[char], edits_max: usize) -> usize {
             row[j] = least;
             row_least = row_least.min(least);
         }
-        if row_least.min(back_least) > edits_max {
+        if row_least.min(back_least) > max_edits {
             return many;
         }
         (two_back, back, back_least) = (back, row, row_least);
@@ -56,10 +56,10 @@ fn distance(a: &[char], b: &[char], edits_max: usize) -> usize {
 }
 
 /// The maximum length of a misspelt word, in characters. `did_you_mean` makes no suggestion for a longer word.
-const WORD_CHARS_MAX: usize = 64;
-const EDITS_MAX: usize = 3;
+const MAX_WORD_CHARS: usize = 64;
+const MAX_EDITS: usize = 3;
 /// The length of a row of the edit distance table: one cell for each letter of the longest name that can be suggested, plus one.
-const ROW_LEN: usize = WORD_CHARS_MAX + EDITS_MAX + 1;
+const ROW_LEN: usize = MAX_WORD_CHARS + MAX_EDITS + 1;
 
 #[cfg(test)]
 mod tests {

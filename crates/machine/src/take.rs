@@ -11,7 +11,7 @@ use crate::condition::Condition;
 use crate::definition::{Reaction, StateId};
 use crate::feed::Kind;
 use crate::fields;
-use crate::fire::{Decision, Others, SUGGESTIONS_FROM_MAX, Subject, fire, never, unknown_state};
+use crate::fire::{Decision, MAX_SUGGESTIONS_FROM, Others, Subject, fire, never, unknown_state};
 use crate::instance::{Stamp, Step};
 use crate::machine::Machine;
 use crate::meter::{LOOKUP_COST, Meter, VERSION_COST};
@@ -22,10 +22,10 @@ use crate::reply::{Reply, TakenReply};
 use crate::suggest::did_you_mean;
 
 /// The maximum number of instances that one `Take` command examines. It bounds the time that other commands wait.
-const LOOKS_MAX: usize = 1_000;
+const MAX_LOOKS: usize = 1_000;
 
 /// The largest context in the reply to a `Take` command, in bytes.
-const CONTEXT_BYTES_MAX: usize = 4 << 10;
+const MAX_CONTEXT_BYTES: usize = 4 << 10;
 
 /// The instance that a `Take` command selects: its id, the index of the command's event in the definition, and the resulting transition.
 type Candidate = (Arc<str>, Option<u16>, Step);
@@ -65,7 +65,7 @@ impl Registry {
         let values = fields::to_json(machine.definition_of(instance).context(), &instance.context);
         let context = serde_json::Value::Object(values).to_string();
         // Leave a large context out of the reply. Replies are cached for retries, and a large reply would evict other replies early.
-        let context = Some(context).filter(|context| context.len() <= CONTEXT_BYTES_MAX);
+        let context = Some(context).filter(|context| context.len() <= MAX_CONTEXT_BYTES);
         Reply::Taken(TakenReply { machine: name.to_string(), id: id.to_string(), committed, context })
     }
 
@@ -94,7 +94,7 @@ impl Registry {
         let (name, wish) = (machine.latest().shared_name(), Wish::Event(take.event.clone()));
         let mut after = None;
         let others = Others { machine, agenda: &self.agenda };
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..MAX_LOOKS {
             let Some((since_ms, id)) = self.agenda.oldest(&name, &states, after.as_ref()) else { break };
             if meter.is_exhausted() {
                 return Err(Reason::OverBudget);
@@ -188,7 +188,7 @@ fn refusal(machine: &Machine, take: &Take, payload: &Payload<'_>, meter: &Meter)
         return places.is_empty().then(|| unknown_state(latest, state));
     };
     let Some(number) = latest.event(event) else {
-        let close = did_you_mean(event, latest.events().take(SUGGESTIONS_FROM_MAX)).map(str::to_owned);
+        let close = did_you_mean(event, latest.events().take(MAX_SUGGESTIONS_FROM)).map(str::to_owned);
         return Some(Reason::UnknownEvent { event: event.clone(), close });
     };
     // The check below uses only the newest definition. Skip it if the state has instances of older versions, which may accept the event.

@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::diagnostic::{Report, Span};
-use crate::value::{DEPTH_MAX, Item, Member, Trail, Value};
+use crate::value::{Item, MAX_DEPTH, Member, Trail, Value};
 
 /// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree would report misleading faults.
 /// A duplicate key is reported as a fault, but the tree is still returned.
@@ -33,7 +33,7 @@ struct Reader<'r> {
 
 impl Reader<'_> {
     fn table(&mut self, table: DeTable<'_>, depth: usize, span: Span) -> Value {
-        if depth > DEPTH_MAX {
+        if depth > MAX_DEPTH {
             self.too_deep(span);
             dismantle(DeValue::Table(table));
             return Value::Faulty;
@@ -69,7 +69,7 @@ impl Reader<'_> {
                 self.report.fault(span, "", "JSON has no dates", Some("write it as a string".to_owned()));
                 Value::Faulty
             }
-            DeValue::Array(items) if depth > DEPTH_MAX => {
+            DeValue::Array(items) if depth > MAX_DEPTH => {
                 self.too_deep(span);
                 dismantle(DeValue::Array(items));
                 Value::Faulty
@@ -95,7 +95,7 @@ impl Reader<'_> {
     }
 
     fn too_deep(&mut self, span: Span) {
-        self.report.fault(span, &self.trail.to_string(), format!("nested more than {DEPTH_MAX} deep"), None);
+        self.report.fault(span, &self.trail.to_string(), format!("nested more than {MAX_DEPTH} deep"), None);
     }
 }
 

@@ -38,7 +38,7 @@ impl Registry {
                 | Command::Delete { .. }
                 | Command::Drop { .. }
                 | Command::Migrate { .. }
-                | Command::Hook { .. }
+                | Command::Webhook { .. }
                 | Command::Access(_)
                 | Command::AccessBy { .. } => reject(context, Reason::Malformed, None),
             };

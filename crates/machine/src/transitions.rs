@@ -14,11 +14,11 @@ use crate::value::{Item, Member, Value};
 use crate::wording::{join, shown};
 
 /// The maximum number of alternative transitions for one event.
-const ALTERNATIVES_MAX: usize = 16;
+const MAX_ALTERNATIVES: usize = 16;
 /// A transition can list the roles that may trigger it. This is the maximum length of that list.
-const ROLES_MAX: usize = 16;
+const MAX_ROLES: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
-pub(crate) const TIMEOUT_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
+pub(crate) const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
 impl States<'_, '_> {
     /// Reads the events under the key `on`, with their transitions.
@@ -53,10 +53,10 @@ impl States<'_, '_> {
         let Value::Array(items) = &member.item.value else {
             return self.transition(&member.item, member.key_span, path, names).into_iter().collect();
         };
-        if items.is_empty() || items.len() > ALTERNATIVES_MAX {
+        if items.is_empty() || items.len() > MAX_ALTERNATIVES {
             let message = match items.len() {
                 0 => "an array without a transition".to_owned(),
-                count => format!("there are {count} alternatives, the limit is {ALTERNATIVES_MAX}"),
+                count => format!("there are {count} alternatives, the limit is {MAX_ALTERNATIVES}"),
             };
             self.report.fault(
                 member.item.span,
@@ -134,8 +134,8 @@ impl States<'_, '_> {
             wrong_kind(&found.item, &path, "an array of roles", self.report);
             return Vec::new();
         };
-        if items.is_empty() || items.len() > ROLES_MAX {
-            let message = format!("there are {} roles, allowed are 1 to {ROLES_MAX}", items.len());
+        if items.is_empty() || items.len() > MAX_ROLES {
+            let message = format!("there are {} roles, allowed are 1 to {MAX_ROLES}", items.len());
             self.report.fault(found.item.span, &path, message, None);
         }
         let mut roles = Vec::new();
@@ -236,7 +236,7 @@ impl States<'_, '_> {
             return;
         }
         let Some(text) = string(&found.item, &path, self.report) else { return };
-        match duration_ms(text).filter(|limit_ms| (1..=TIMEOUT_MS_MAX).contains(limit_ms)) {
+        match duration_ms(text).filter(|limit_ms| (1..=MAX_TIMEOUT_MS).contains(limit_ms)) {
             Some(limit_ms) => {
                 draft.timeout = Some(Timeout { text: text.to_owned(), limit: TimeLimit::Fixed(limit_ms) });
             }
@@ -290,7 +290,7 @@ impl States<'_, '_> {
         // A negative duration is out of range, like a duration of zero.
         let negative = text.strip_prefix('-').and_then(duration_ms).map(|_| 0);
         let limit = match duration_ms(text).or(negative) {
-            Some(limit_ms) if (1..=TIMEOUT_MS_MAX).contains(&limit_ms) => Some(TimeLimit::Fixed(limit_ms)),
+            Some(limit_ms) if (1..=MAX_TIMEOUT_MS).contains(&limit_ms) => Some(TimeLimit::Fixed(limit_ms)),
             Some(_) => {
                 let message = "a timeout must be between 1 millisecond and 100 years";
                 self.report.fault(timeout.item.span, &timeout_path, message, None);

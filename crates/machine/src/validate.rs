@@ -11,21 +11,21 @@ use crate::fields::{self, Field};
 use crate::format::Format;
 use crate::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
 use crate::members::{find, object, string, wrong_kind};
-use crate::names::{NAME_BYTES_MAX, check_name};
+use crate::names::{MAX_NAME_BYTES, check_name};
 use crate::suggest::did_you_mean;
 use crate::value::{Item, Member, Value, object_word};
 use crate::wording::{assignment, join, shown};
 
 /// The maximum number of states of a machine.
-pub const STATES_MAX: usize = 1_024;
+pub const MAX_STATES: usize = 1_024;
 /// The maximum number of different events of a machine.
-pub const EVENTS_MAX: usize = 1_024;
+pub const MAX_EVENTS: usize = 1_024;
 /// The maximum number of transitions in a machine definition. Each event in each `on` table of the TOML or JSON text counts as one transition.
-pub const TRANSITIONS_MAX: usize = 16_384;
+pub const MAX_TRANSITIONS: usize = 16_384;
 /// The maximum length of a description, in bytes.
-pub const DESCRIPTION_BYTES_MAX: usize = 4_096;
+pub const MAX_DESCRIPTION_BYTES: usize = 4_096;
 /// The maximum number of tags of a machine or a state.
-pub const TAGS_MAX: usize = 64;
+pub const MAX_TAGS: usize = 64;
 
 /// Validates the parsed TOML or JSON document `root`, and converts it to a `Draft` of a machine definition. Adds all errors to `report`. The caller
 /// may use the result only if `report` then has no errors.
@@ -188,8 +188,8 @@ fn states(
         report.fault(found.key_span, "states", "the machine has no states", Some(hint.to_owned()));
         return None;
     }
-    if declared.len() > STATES_MAX {
-        let message = format!("the machine has {} states, the limit is {STATES_MAX}", declared.len());
+    if declared.len() > MAX_STATES {
+        let message = format!("the machine has {} states, the limit is {MAX_STATES}", declared.len());
         report.fault(found.key_span, "states", message, None);
         return None;
     }
@@ -214,14 +214,14 @@ fn states(
     }
 
     let transitions: usize = on.len() + drafts.iter().map(|state| state.on.len()).sum::<usize>();
-    if transitions > TRANSITIONS_MAX {
-        let message = format!("the machine has {transitions} transitions, the limit is {TRANSITIONS_MAX}");
+    if transitions > MAX_TRANSITIONS {
+        let message = format!("the machine has {transitions} transitions, the limit is {MAX_TRANSITIONS}");
         report.fault(found.key_span, "states", message, None);
     }
     let handled = drafts.iter().flat_map(|state| &state.on).chain(&on);
     let events: BTreeSet<&String> = handled.map(|(event, _)| event).collect();
-    if events.len() > EVENTS_MAX {
-        let message = format!("the machine has {} events, the limit is {EVENTS_MAX}", events.len());
+    if events.len() > MAX_EVENTS {
+        let message = format!("the machine has {} events, the limit is {MAX_EVENTS}", events.len());
         report.fault(found.key_span, "states", message, None);
     }
     for event in payloads.keys().filter(|event| !events.contains(event)) {
@@ -297,8 +297,8 @@ pub(crate) fn description(members: &[Member], path: &str, report: &mut Report) -
     let found = find(members, "description")?;
     let path = join(path, "description");
     let text = string(&found.item, &path, report)?;
-    if text.len() > DESCRIPTION_BYTES_MAX {
-        let message = format!("a description has {} bytes, the limit is {DESCRIPTION_BYTES_MAX}", text.len());
+    if text.len() > MAX_DESCRIPTION_BYTES {
+        let message = format!("a description has {} bytes, the limit is {MAX_DESCRIPTION_BYTES}", text.len());
         report.fault(found.item.span, &path, message, None);
     }
     (!text.is_empty()).then(|| text.to_owned())
@@ -311,16 +311,16 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
         wrong_kind(&found.item, &path, "an array of strings", report);
         return Vec::new();
     };
-    if items.len() > TAGS_MAX {
-        let message = format!("there are {} tags, the limit is {TAGS_MAX}", items.len());
+    if items.len() > MAX_TAGS {
+        let message = format!("there are {} tags, the limit is {MAX_TAGS}", items.len());
         report.fault(found.key_span, &path, message, None);
     }
     let mut seen = BTreeSet::new();
     for (place, item) in items.iter().enumerate() {
         let path = format!("{path}[{place}]");
         let Some(tag) = string(item, &path, report) else { continue };
-        if tag.is_empty() || tag.len() > NAME_BYTES_MAX {
-            let message = format!("a tag has {} bytes, allowed are 1 to {NAME_BYTES_MAX}", tag.len());
+        if tag.is_empty() || tag.len() > MAX_NAME_BYTES {
+            let message = format!("a tag has {} bytes, allowed are 1 to {MAX_NAME_BYTES}", tag.len());
             report.fault(item.span, &path, message, None);
         } else if !seen.insert(tag) {
             report.fault(item.span, &path, format!("duplicate tag {}", shown(tag)), None);

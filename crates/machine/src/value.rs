@@ -5,7 +5,7 @@ use crate::format::Format;
 use crate::wording::join;
 
 /// The maximum nesting of arrays and objects.
-pub(crate) const DEPTH_MAX: usize = 64;
+pub(crate) const MAX_DEPTH: usize = 64;
 
 /// A value and its position in the source.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -20,8 +20,8 @@ pub(crate) fn join(path: &str, key: &str) -> String {
 
 /// A text from a user, in quotes, escaped and shortened.
 pub(crate) fn shown(text: &str) -> String {
-    const CHARS_MAX: usize = 80;
-    match text.char_indices().nth(CHARS_MAX) {
+    const MAX_CHARS: usize = 80;
+    match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}...", &text[..end]),
         None => format!("{text:?}"),
     }

@@ -132,10 +132,10 @@ impl Iterator for Backup {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<io::Result<Bytes>> {
-        let part = self.file.piece(self.next);
+        let part = self.file.chunk(self.next);
         self.next += 1;
         part.map_err(|error| {
-            self.next = self.file.pieces();
+            self.next = self.file.chunks();
             replace_snapshot(&self.inbox);
             io::Error::other(error)
         })
@@ -149,7 +149,7 @@ fn newest(disk: &RealDisk, options: &SnapshotOptions) -> Result<SnapshotFile<Rea
     for _ in 0..OPEN_TRIES {
         match SnapshotFile::newest(disk, options) {
             Ok(Some(file)) => return Ok(file),
-            // The snapshot file was replaced by a newer one between listing the folder and opening the file. Try again.
+            // The snapshot file was replaced by a newer one between listing the directory and opening the file. Try again.
             Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
             Ok(None) => break,
             Err(error) => {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use quorate_raft::config::{LeaseConfig, PRIORITY_MAX};
-use quorate_transport::{WIRE_VERSION_MAX, WIRE_VERSION_MIN};
+use quorate_raft::config::{LeaseConfig, MAX_PRIORITY};
+use quorate_transport::{MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 
 /// The settings of a node. The defaults suit nodes in one data centre; all limits are for one node.
 #[derive(Clone, Debug)]
@@ -29,58 +29,58 @@ pub struct Config {
     /// With [`Reads::Lease`]: by how many percent the clock of one node may run faster than that of another, from 1 to 100.
     /// To allow for this drift, the leader shortens its lease to `election_timeout / (1 + percent / 100)`, minus a
     /// millisecond. If the real drift is larger, a read may miss the newest writes; nothing else goes wrong.
-    pub clock_drift_max_percent: u64,
+    pub max_clock_drift_percent: u64,
     /// The most inputs that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`, and the node reads messages
     /// from peers more slowly.
-    pub inbox_len_max: usize,
+    pub max_inbox_len: usize,
     /// The most bytes of commands that may wait in the queue of the node's main loop. Above this limit, callers get `Overloaded`.
-    pub inbox_bytes_max: usize,
+    pub max_inbox_bytes: usize,
     /// The most inputs (proposals, messages and so on) that the node's main loop handles in one turn. The inputs of a turn share one disk write.
     /// After a short turn, the disk and the peers can start their work while the loop handles the next inputs.
-    pub turn_len_max: usize,
+    pub max_turn_len: usize,
     /// The largest command in bytes.
-    pub command_bytes_max: usize,
+    pub max_command_bytes: usize,
     /// The limit on the total size of the commands that wait for an answer on this node, in bytes. Commands that peers have forwarded do not count.
-    pub pending_bytes_max: usize,
+    pub max_pending_bytes: usize,
     /// The most bytes of uncommitted entries that a leader holds.
-    pub uncommitted_bytes_max: usize,
+    pub max_uncommitted_bytes: usize,
     /// The most bytes of recent entries that are kept in memory. Older entries are read from the log.
-    pub window_bytes_max: usize,
+    pub max_window_bytes: usize,
     /// The size limit for the entries in one message to a peer, in bytes.
-    pub append_bytes_max: usize,
+    pub max_append_bytes: usize,
     /// How many messages with entries one peer may leave unanswered.
-    pub inflight_appends_max: usize,
+    pub max_inflight_appends: usize,
     /// How many bytes of entries one peer may leave unanswered.
-    pub inflight_bytes_max: usize,
-    /// How many messages may wait for the connection to one peer. Must exceed `inflight_appends_max`.
-    pub peer_queue_len_max: usize,
+    pub max_inflight_bytes: usize,
+    /// How many messages may wait for the connection to one peer. Must exceed `max_inflight_appends`.
+    pub max_peer_queue_len: usize,
     /// The size of a log file in bytes. The space is reserved when the file is created. When a file is half full, the node may
     /// create the next one.
     pub segment_bytes: u64,
     /// The node takes a snapshot when the log has grown by this many bytes, or by the size of the last snapshot if that is larger.
-    pub snapshot_log_bytes_min: u64,
+    pub min_snapshot_log_bytes: u64,
     /// A second trigger for snapshots: the log has grown by this many entries, and their total size is at least a quarter of
     /// the last snapshot's size.
-    pub snapshot_entries_min: u64,
+    pub min_snapshot_entries: u64,
     /// How many bytes of snapshots this node sends in a second, to all peers together.
     pub snapshot_send_bytes_per_second: u64,
-    /// The size of the pieces in which a snapshot is checked and sent, in bytes.
-    pub snapshot_piece_bytes: usize,
+    /// The size of the chunks in which a snapshot is checked and sent, in bytes.
+    pub snapshot_chunk_bytes: usize,
     /// The maximum difference between the timestamps of entries and the wall clocks of a quorum. A clock that differs by more causes a warning.
     /// Safety does not depend on timestamps.
     ///
     /// The default is one second, although synchronised clocks differ by only about 10 ms. The margin is needed because a peer's last report of its
     /// time may be up to ten heartbeats old.
-    pub clock_skew_max: Duration,
+    pub max_clock_skew: Duration,
     /// The newest version of the wire format that this node offers. Each connection uses the newest version that both sides support, so an upgrade
     /// needs no change of this setting. A lower value makes the node talk to its peers like an older release.
-    pub wire_version_max: u16,
+    pub max_wire_version: u16,
     /// Caps the feature level that this node reports to the leader; the default is
-    /// [`StateMachine::feature_level_max`](crate::StateMachine::feature_level_max). Use the cap to keep a downgrade possible: the leader raises the
+    /// [`StateMachine::max_feature_level`](crate::StateMachine::max_feature_level). Use the cap to keep a downgrade possible: the leader raises the
     /// cluster's level only when all members report a higher level, and until then all nodes can return to the older release.
-    pub feature_level_max: Option<u16>,
-    /// Like `feature_level_max`, but for the feature level of the Quorate library itself, not that of the state machine.
-    pub engine_level_max: Option<u16>,
+    pub max_feature_level: Option<u16>,
+    /// Like `max_feature_level`, but for the feature level of the Quorate library itself, not that of the state machine.
+    pub max_engine_level: Option<u16>,
 }
 
 /// How the leader confirms that a linearizable read misses no write.
@@ -92,7 +92,7 @@ pub enum Reads {
     /// The leader confirms reads at once while it holds a lease: a quorum has promised not to vote for another node. Without a lease, the leader asks
     /// a quorum whether it still leads.
     ///
-    /// All nodes must use the same `Reads` setting. Their clocks must run at the same speed, within [`Config::clock_drift_max_percent`].
+    /// All nodes must use the same `Reads` setting. Their clocks must run at the same speed, within [`Config::max_clock_drift_percent`].
     ///
     /// After a node starts, it waits one election timeout before it votes, because an earlier promise may still be valid. Before you switch a node
     /// back to `Round` or shorten its `election_timeout`, keep the node stopped for the length of the old election timeout.
@@ -105,31 +105,31 @@ impl Default for Config {
             tick: Duration::from_millis(10),
             election_timeout: Duration::from_millis(1_000),
             heartbeat: Duration::from_millis(100),
-            priority: PRIORITY_MAX,
+            priority: MAX_PRIORITY,
             proposal_timeout: Duration::from_secs(10),
             read_timeout: Duration::from_secs(5),
             reads: Reads::Round,
-            clock_drift_max_percent: 10,
-            inbox_len_max: 16 * 1024,
-            inbox_bytes_max: 64 << 20,
-            turn_len_max: 256,
-            command_bytes_max: 1 << 20,
-            pending_bytes_max: 64 << 20,
-            uncommitted_bytes_max: 64 << 20,
-            window_bytes_max: 64 << 20,
-            append_bytes_max: 1 << 20,
-            inflight_appends_max: 64,
-            inflight_bytes_max: 16 << 20,
-            peer_queue_len_max: 4 * 1024,
+            max_clock_drift_percent: 10,
+            max_inbox_len: 16 * 1024,
+            max_inbox_bytes: 64 << 20,
+            max_turn_len: 256,
+            max_command_bytes: 1 << 20,
+            max_pending_bytes: 64 << 20,
+            max_uncommitted_bytes: 64 << 20,
+            max_window_bytes: 64 << 20,
+            max_append_bytes: 1 << 20,
+            max_inflight_appends: 64,
+            max_inflight_bytes: 16 << 20,
+            max_peer_queue_len: 4 * 1024,
             segment_bytes: 16 << 20,
-            snapshot_log_bytes_min: 64 << 20,
-            snapshot_entries_min: 500_000,
+            min_snapshot_log_bytes: 64 << 20,
+            min_snapshot_entries: 500_000,
             snapshot_send_bytes_per_second: 64 << 20,
-            snapshot_piece_bytes: 256 << 10,
-            clock_skew_max: Duration::from_secs(1),
-            wire_version_max: WIRE_VERSION_MAX,
-            feature_level_max: None,
-            engine_level_max: None,
+            snapshot_chunk_bytes: 256 << 10,
+            max_clock_skew: Duration::from_secs(1),
+            max_wire_version: MAX_WIRE_VERSION,
+            max_feature_level: None,
+            max_engine_level: None,
         }
     }
 }
@@ -141,61 +141,61 @@ impl Config {
     /// A description of the first invalid setting.
     pub fn validate(&self) -> Result<(), String> {
         let rules = [
-            (self.priority <= PRIORITY_MAX, "priority must be between 0 and 100"),
-            (self.inbox_len_max > 0, "inbox_len_max must be at least 1"),
-            (self.turn_len_max > 0, "turn_len_max must be at least 1"),
-            (self.command_bytes_max > 0, "command_bytes_max must be at least 1"),
+            (self.priority <= MAX_PRIORITY, "priority must be between 0 and 100"),
+            (self.max_inbox_len > 0, "max_inbox_len must be at least 1"),
+            (self.max_turn_len > 0, "max_turn_len must be at least 1"),
+            (self.max_command_bytes > 0, "max_command_bytes must be at least 1"),
             (
-                self.command_bytes_max <= COMMAND_BYTES_CAP,
-                "command_bytes_max must be at most 8 MiB: a command travels in one frame of 16 MiB, perhaps with others",
+                self.max_command_bytes <= COMMAND_BYTES_CAP,
+                "max_command_bytes must be at most 8 MiB: a command travels in one frame of 16 MiB, perhaps with others",
             ),
             (
-                self.append_bytes_max <= COMMAND_BYTES_CAP,
-                "append_bytes_max must be at most 8 MiB: the entries of one message travel in one frame of 16 MiB",
+                self.max_append_bytes <= COMMAND_BYTES_CAP,
+                "max_append_bytes must be at most 8 MiB: the entries of one message travel in one frame of 16 MiB",
             ),
             (
-                self.inbox_bytes_max >= self.command_bytes_max,
-                "inbox_bytes_max must be at least command_bytes_max",
+                self.max_inbox_bytes >= self.max_command_bytes,
+                "max_inbox_bytes must be at least max_command_bytes",
             ),
             (
-                self.pending_bytes_max >= self.command_bytes_max,
-                "pending_bytes_max must be at least command_bytes_max",
+                self.max_pending_bytes >= self.max_command_bytes,
+                "max_pending_bytes must be at least max_command_bytes",
             ),
             (
-                self.uncommitted_bytes_max >= self.command_bytes_max,
-                "uncommitted_bytes_max must be at least command_bytes_max",
+                self.max_uncommitted_bytes >= self.max_command_bytes,
+                "max_uncommitted_bytes must be at least max_command_bytes",
             ),
             (
-                self.window_bytes_max >= self.command_bytes_max,
-                "window_bytes_max must be at least command_bytes_max",
+                self.max_window_bytes >= self.max_command_bytes,
+                "max_window_bytes must be at least max_command_bytes",
             ),
             (
-                self.uncommitted_bytes_max <= WRITE_BYTES_CAP && self.inflight_bytes_max <= WRITE_BYTES_CAP,
-                "uncommitted_bytes_max and inflight_bytes_max must be at most 256 MiB: that much data may be written at once \
+                self.max_uncommitted_bytes <= WRITE_BYTES_CAP && self.max_inflight_bytes <= WRITE_BYTES_CAP,
+                "max_uncommitted_bytes and max_inflight_bytes must be at most 256 MiB: that much data may be written at once \
                  into one file of at most 1 GiB",
             ),
-            (self.inflight_appends_max > 0, "inflight_appends_max must be at least 1"),
+            (self.max_inflight_appends > 0, "max_inflight_appends must be at least 1"),
             (
-                self.peer_queue_len_max > self.inflight_appends_max,
-                "peer_queue_len_max must exceed inflight_appends_max, or a full pipeline drops its own messages",
+                self.max_peer_queue_len > self.max_inflight_appends,
+                "max_peer_queue_len must exceed max_inflight_appends, or a full pipeline drops its own messages",
             ),
             (
-                self.segment_bytes >= 2 * self.command_bytes_max as u64 + SEGMENT_OVERHEAD_BYTES,
-                "segment_bytes must be at least twice command_bytes_max plus 64 KiB",
+                self.segment_bytes >= 2 * self.max_command_bytes as u64 + SEGMENT_OVERHEAD_BYTES,
+                "segment_bytes must be at least twice max_command_bytes plus 64 KiB",
             ),
             (
                 self.segment_bytes.is_multiple_of(512) && self.segment_bytes <= SEGMENT_BYTES_CAP,
                 "segment_bytes must be a multiple of 512 and at most 1 GiB",
             ),
-            (self.snapshot_log_bytes_min > 0, "snapshot_log_bytes_min must be at least 1"),
-            (self.snapshot_entries_min > 0, "snapshot_entries_min must be at least 1"),
+            (self.min_snapshot_log_bytes > 0, "min_snapshot_log_bytes must be at least 1"),
+            (self.min_snapshot_entries > 0, "min_snapshot_entries must be at least 1"),
             (
                 self.snapshot_send_bytes_per_second >= 1_000,
                 "snapshot_send_bytes_per_second must be at least 1,000, or a snapshot never arrives",
             ),
             (
-                (1..=SNAPSHOT_PIECE_BYTES_CAP).contains(&self.snapshot_piece_bytes),
-                "snapshot_piece_bytes must be between 1 and 4 MiB: a piece travels in one frame",
+                (1..=SNAPSHOT_CHUNK_BYTES_CAP).contains(&self.snapshot_chunk_bytes),
+                "snapshot_chunk_bytes must be between 1 and 4 MiB: a chunk travels in one frame",
             ),
         ];
         match self.rules_of_time().iter().chain(&rules).find(|(holds, _)| !holds) {
@@ -224,24 +224,24 @@ impl Config {
                 "proposal_timeout and read_timeout must be at most a day",
             ),
             (
-                self.clock_skew_max >= self.heartbeat * 3,
-                "clock_skew_max must be at least three heartbeats: nodes report their clocks in heartbeat replies",
+                self.max_clock_skew >= self.heartbeat * 3,
+                "max_clock_skew must be at least three heartbeats: nodes report their clocks in heartbeat replies",
             ),
-            (self.feature_level_max != Some(0), "feature_level_max must be at least 1"),
-            (self.engine_level_max != Some(0), "engine_level_max must be at least 1"),
+            (self.max_feature_level != Some(0), "max_feature_level must be at least 1"),
+            (self.max_engine_level != Some(0), "max_engine_level must be at least 1"),
             (
-                (WIRE_VERSION_MIN..=WIRE_VERSION_MAX).contains(&self.wire_version_max),
-                "wire_version_max must be one that this release knows",
+                (MIN_WIRE_VERSION..=MAX_WIRE_VERSION).contains(&self.max_wire_version),
+                "max_wire_version must be one that this release knows",
             ),
             (
-                (1..=100).contains(&self.clock_drift_max_percent),
-                "clock_drift_max_percent must be between 1 and 100: clocks always drift a little",
+                (1..=100).contains(&self.max_clock_drift_percent),
+                "max_clock_drift_percent must be between 1 and 100: clocks always drift a little",
             ),
             (
                 self.lease().is_none_or(|lease| {
                     self.heartbeat < Duration::from_micros(lease.lease_us(lease.promise_us))
                 }),
-                "heartbeat must be shorter than a lease, which is election_timeout / (1 + clock_drift_max_percent / 100) minus 1 ms: otherwise \
+                "heartbeat must be shorter than a lease, which is election_timeout / (1 + max_clock_drift_percent / 100) minus 1 ms: otherwise \
                  each lease expires before it is renewed",
             ),
         ]
@@ -252,8 +252,8 @@ impl Config {
     pub(crate) fn lease(&self) -> Option<LeaseConfig> {
         let promise = self.duration_of(self.ticks(self.election_timeout));
         let promise_us = u64::try_from(promise.as_micros()).unwrap_or(u64::MAX);
-        let clock_drift_max_percent = self.clock_drift_max_percent;
-        (self.reads == Reads::Lease).then_some(LeaseConfig { promise_us, clock_drift_max_percent })
+        let max_clock_drift_percent = self.max_clock_drift_percent;
+        (self.reads == Reads::Lease).then_some(LeaseConfig { promise_us, max_clock_drift_percent })
     }
 
     /// Converts ticks to a duration.
@@ -273,13 +273,13 @@ impl Config {
     }
 }
 
-/// The largest valid `command_bytes_max` and `append_bytes_max`: half the size limit of a network frame. A batch of entries
-/// may exceed `append_bytes_max` by one command, and must still fit into one frame to be replicated.
+/// The largest valid `max_command_bytes` and `max_append_bytes`: half the size limit of a network frame. A batch of entries
+/// may exceed `max_append_bytes` by one command, and must still fit into one frame to be replicated.
 const COMMAND_BYTES_CAP: usize = 8 << 20;
-/// The largest valid `uncommitted_bytes_max` and `inflight_bytes_max`.
+/// The largest valid `max_uncommitted_bytes` and `max_inflight_bytes`.
 const WRITE_BYTES_CAP: usize = 256 << 20;
-/// The largest valid `snapshot_piece_bytes`.
-const SNAPSHOT_PIECE_BYTES_CAP: usize = 4 << 20;
+/// The largest valid `snapshot_chunk_bytes`.
+const SNAPSHOT_CHUNK_BYTES_CAP: usize = 4 << 20;
 /// The largest valid `segment_bytes`. A starting node refuses to open larger log files.
 const SEGMENT_BYTES_CAP: u64 = 1 << 30;
 /// The longest valid timeout for callers: sums of ticks must not overflow.
@@ -302,13 +302,13 @@ mod tests {
             change(&mut config);
             config.validate()
         };
-        assert_eq!(with(|config| config.command_bytes_max = 8 << 20), Ok(()));
+        assert_eq!(with(|config| config.max_command_bytes = 8 << 20), Ok(()));
         type Change = fn(&mut Config);
         let refused: [(&str, Change); 8] = [
-            ("command_bytes_max", |config| config.command_bytes_max = (8 << 20) + 1),
-            ("append_bytes_max", |config| config.append_bytes_max = 32 << 20),
-            ("uncommitted_bytes_max", |config| config.uncommitted_bytes_max = 1 << 30),
-            ("inflight_bytes_max", |config| config.inflight_bytes_max = 1 << 30),
+            ("max_command_bytes", |config| config.max_command_bytes = (8 << 20) + 1),
+            ("max_append_bytes", |config| config.max_append_bytes = 32 << 20),
+            ("max_uncommitted_bytes", |config| config.max_uncommitted_bytes = 1 << 30),
+            ("max_inflight_bytes", |config| config.max_inflight_bytes = 1 << 30),
             ("segment_bytes", |config| config.segment_bytes = 100_000_001),
             ("segment_bytes", |config| config.segment_bytes = 2 << 30),
             ("proposal_timeout", |config| config.proposal_timeout = Duration::MAX),
@@ -327,11 +327,11 @@ mod tests {
         assert!(slow.validate().expect_err("heartbeat equals election timeout").contains("election_timeout"));
         let small = Config { segment_bytes: 4096, ..Config::default() };
         assert!(small.validate().expect_err("a segment smaller than a command").contains("segment_bytes"));
-        let drift = Config { clock_drift_max_percent: 0, ..Config::default() };
-        assert!(drift.validate().expect_err("no two clocks run alike").contains("clock_drift_max_percent"));
+        let drift = Config { max_clock_drift_percent: 0, ..Config::default() };
+        assert!(drift.validate().expect_err("no two clocks run alike").contains("max_clock_drift_percent"));
         let short = Config {
             reads: super::Reads::Lease,
-            clock_drift_max_percent: 100,
+            max_clock_drift_percent: 100,
             election_timeout: Duration::from_millis(30),
             heartbeat: Duration::from_millis(10),
             tick: Duration::from_millis(10),
@@ -341,10 +341,10 @@ mod tests {
         let short = Config { tick: Duration::from_millis(1), heartbeat: Duration::from_millis(1), ..short };
         let short = Config { election_timeout: Duration::from_millis(3), ..short };
         assert!(short.validate().expect_err("nothing is left").contains("lease"));
-        let queue = Config { peer_queue_len_max: 8, ..Config::default() };
-        assert!(queue.validate().expect_err("queue below window").contains("peer_queue_len_max"));
-        let skew = Config { clock_skew_max: Duration::from_millis(200), ..Config::default() };
-        assert!(skew.validate().expect_err("clocks are shown too seldom").contains("clock_skew_max"));
+        let queue = Config { max_peer_queue_len: 8, ..Config::default() };
+        assert!(queue.validate().expect_err("queue below window").contains("max_peer_queue_len"));
+        let skew = Config { max_clock_skew: Duration::from_millis(200), ..Config::default() };
+        assert!(skew.validate().expect_err("clocks are shown too seldom").contains("max_clock_skew"));
     }
 
     /// docs/limits.md must list each limit with its default value.
@@ -356,40 +356,40 @@ mod tests {
         let sessions = quorate_replica::session::SessionLimits::default();
         let page = include_str!("../../../docs/limits.md");
         let bytes = [
-            ("inbox_bytes_max", config.inbox_bytes_max),
-            ("pending_bytes_max", config.pending_bytes_max),
-            ("command_bytes_max", config.command_bytes_max),
-            ("uncommitted_bytes_max", config.uncommitted_bytes_max),
-            ("window_bytes_max", config.window_bytes_max),
-            ("append_bytes_max", config.append_bytes_max),
-            ("inflight_bytes_max", config.inflight_bytes_max),
-            ("apply_batch_bytes_max", replica.apply_batch_bytes_max),
-            ("forward_bytes_max", replica.forward_bytes_max),
-            ("peer_queue_bytes_max", transport.peer_queue_bytes_max),
-            ("inbound_bytes_max", transport.inbound_bytes_max),
-            ("inbound_bytes_total_max", transport.inbound_bytes_total_max),
-            ("frame_body_bytes_max", transport.frame_body_bytes_max),
-            ("session_bytes_max", sessions.session_bytes_max),
-            ("sessions_bytes_max", sessions.sessions_bytes_max),
-            ("keys_bytes_max", sessions.keys_bytes_max),
+            ("max_inbox_bytes", config.max_inbox_bytes),
+            ("max_pending_bytes", config.max_pending_bytes),
+            ("max_command_bytes", config.max_command_bytes),
+            ("max_uncommitted_bytes", config.max_uncommitted_bytes),
+            ("max_window_bytes", config.max_window_bytes),
+            ("max_append_bytes", config.max_append_bytes),
+            ("max_inflight_bytes", config.max_inflight_bytes),
+            ("max_apply_batch_bytes", replica.max_apply_batch_bytes),
+            ("max_forward_bytes", replica.max_forward_bytes),
+            ("max_peer_queue_bytes", transport.max_peer_queue_bytes),
+            ("max_inbound_bytes", transport.max_inbound_bytes),
+            ("max_inbound_bytes_total", transport.max_inbound_bytes_total),
+            ("max_frame_body_bytes", transport.max_frame_body_bytes),
+            ("max_session_bytes", sessions.max_session_bytes),
+            ("max_sessions_bytes", sessions.max_sessions_bytes),
+            ("max_keys_bytes", sessions.max_keys_bytes),
         ];
         for (name, bytes) in bytes {
             let row = format!("| `{name}` | {} MiB |", bytes >> 20);
             assert!(page.contains(&row), "docs/limits.md has no row {row}");
         }
         let counts = [
-            ("inbox_len_max", config.inbox_len_max as u64),
-            ("inflight_appends_max", config.inflight_appends_max as u64),
-            ("peer_queue_len_max", config.peer_queue_len_max as u64),
-            ("pending_len_max", replica.pending_len_max as u64),
-            ("forwarded_len_max", replica.forwarded_len_max as u64),
-            ("apply_lag_len_max", replica.apply_lag_len_max),
-            ("reads_len_max", replica.reads_len_max as u64),
+            ("max_inbox_len", config.max_inbox_len as u64),
+            ("max_inflight_appends", config.max_inflight_appends as u64),
+            ("max_peer_queue_len", config.max_peer_queue_len as u64),
+            ("max_pending_len", replica.max_pending_len as u64),
+            ("max_forwarded_len", replica.max_forwarded_len as u64),
+            ("max_apply_lag_len", replica.max_apply_lag_len),
+            ("max_reads_len", replica.max_reads_len as u64),
             ("snapshot_window_len", replica.snapshot_window_len),
-            ("snapshot_asks_len_max", replica.snapshot_asks_len_max as u64),
-            ("connections_max", transport.connections_max as u64),
-            ("handshakes_max", transport.handshakes_max as u64),
-            ("strangers_max", transport.strangers_max as u64),
+            ("max_snapshot_asks_len", replica.max_snapshot_asks_len as u64),
+            ("max_connections", transport.max_connections as u64),
+            ("max_handshakes", transport.max_handshakes as u64),
+            ("max_strangers", transport.max_strangers as u64),
         ];
         for (name, count) in counts {
             let row = format!("| `{name}` | {count} |");

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_raft::entry::Membership;
-use quorate_raft::membership::{ADDRESS_BYTES_MAX, MEMBERS_COUNT_MAX};
+use quorate_raft::membership::{MAX_ADDRESS_BYTES, MAX_MEMBERS_COUNT};
 use quorate_raft::types::NodeId;
 use tokio::sync::watch;
 
@@ -134,15 +134,15 @@ impl Directory {
         let mut news = false;
         for (node, address) in members {
             let is_newer = membership.is_unused(node) && Some(node) != self.node;
-            let fits = self.introduced.len() < MEMBERS_COUNT_MAX
+            let fits = self.introduced.len() < MAX_MEMBERS_COUNT
                 && !address.is_empty()
-                && address.len() <= ADDRESS_BYTES_MAX;
+                && address.len() <= MAX_ADDRESS_BYTES;
             if is_newer && fits && !self.introduced.contains_key(&node) {
                 self.introduced.insert(node, address);
                 news = true;
             }
         }
-        assert!(self.introduced.len() <= MEMBERS_COUNT_MAX, "no more are kept than a cluster has");
+        assert!(self.introduced.len() <= MAX_MEMBERS_COUNT, "no more are kept than a cluster has");
         news
     }
 
@@ -157,7 +157,7 @@ impl Directory {
 fn is_dialable(address: &str) -> bool {
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     port.is_some_and(|port| port != 0)
-        && address.len() <= ADDRESS_BYTES_MAX
+        && address.len() <= MAX_ADDRESS_BYTES
         && address.bytes().all(|byte| byte.is_ascii_graphic())
         && !address.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified())
 }

@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(crate) struct InboxBudget {
     /// The bytes of the commands in the inbox.
     bytes: AtomicUsize,
-    bytes_max: usize,
+    max_bytes: usize,
     /// The total size of the commands that the main loop has taken from its input queue but not yet answered. Updated after each turn.
     pending_bytes: AtomicUsize,
-    pending_bytes_max: usize,
+    max_pending_bytes: usize,
 }
 
 impl InboxBudget {
-    /// Creates a size budget for callers' commands, with no bytes reserved. `bytes_max` limits the commands in the inbox. `pending_bytes_max` limits
+    /// Creates a size budget for callers' commands, with no bytes reserved. `max_bytes` limits the commands in the inbox. `max_pending_bytes` limits
     /// all commands that wait for an answer, including the commands in the inbox.
-    pub(crate) fn new(bytes_max: usize, pending_bytes_max: usize) -> InboxBudget {
+    pub(crate) fn new(max_bytes: usize, max_pending_bytes: usize) -> InboxBudget {
         let (bytes, pending_bytes) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        InboxBudget { bytes, bytes_max, pending_bytes, pending_bytes_max }
+        InboxBudget { bytes, max_bytes, pending_bytes, max_pending_bytes }
     }
 
     /// Reserves `bytes` of the budget for a command. Returns false and reserves nothing if the command does not fit.
@@ -30,7 +30,7 @@ impl InboxBudget {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let all = before.saturating_add(bytes);
         let pending = self.pending_bytes.load(Ordering::Relaxed);
-        let fits = all <= self.bytes_max && all.saturating_add(pending) <= self.pending_bytes_max;
+        let fits = all <= self.max_bytes && all.saturating_add(pending) <= self.max_pending_bytes;
         if !fits {
             self.give_back(bytes);
         }

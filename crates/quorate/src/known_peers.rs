@@ -61,7 +61,7 @@ impl KnownPeers {
     }
 
     /// Checks whether this node accepts a connection with `peer`. For a member, stores the incarnation (the random id of its
-    /// data folder) and the id of its latest start in the file PEERS.
+    /// data directory) and the id of its latest start in the file PEERS.
     pub(crate) fn check(&self, peer: NodeId, shown: Shown, opener: Opener) -> Result<(), PeerFault> {
         if !self.welcome.admits(peer) {
             return Err(PeerFault::UnknownNode);

@@ -31,7 +31,7 @@ pub(crate) enum Mail {
     Done(Input),
     /// A request of an operator to the cluster.
     Cluster(ClusterMail),
-    /// A link event that the loop ignores, such as a reconnect of the snapshot link: the replica requests missing pieces again anyway.
+    /// A link event that the loop ignores, such as a reconnect of the snapshot link: the replica requests missing chunks again anyway.
     Nothing,
     /// The link to the given peer has connected; messages sent earlier may be lost. The `u64` is this node's start number
     /// (its count of starts), which the peer accepted in the handshake.

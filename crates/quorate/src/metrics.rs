@@ -47,28 +47,28 @@ pub(crate) struct Recent {
     /// The minimum time between two forward moves of the sliding window of recent samples.
     every: Duration,
     /// The sliding window moves forward only after this many new samples, because a percentile of few samples is unreliable.
-    count_min: u64,
+    min_count: u64,
 }
 
 impl Recent {
     /// Creates a tracker for the fsync durations of the last few minutes.
     pub(crate) fn fsyncs(now: Instant) -> Recent {
-        Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(60), count_min: 100 }
+        Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(60), min_count: 100 }
     }
 
     /// A window over the commit latencies of the last five to ten seconds.
     pub(crate) fn proposals(now: Instant) -> Recent {
-        Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(5), count_min: 0 }
+        Recent { marks: Default::default(), marked_at: now, every: Duration::from_secs(5), min_count: 0 }
     }
 
     /// Moves the sliding window of recent durations forward if two conditions hold. The last move was at least `self.every` ago, and at least
-    /// `self.count_min` durations were recorded since that move.
+    /// `self.min_count` durations were recorded since that move.
     pub(crate) fn mark(&mut self, now: Instant, total: impl FnOnce() -> Histogram) {
         if now.duration_since(self.marked_at) < self.every {
             return;
         }
         let total = total();
-        if total.count() - self.marks[1].count() >= self.count_min {
+        if total.count() - self.marks[1].count() >= self.min_count {
             self.marks.swap(0, 1);
             self.marks[1] = total;
             self.marked_at = now;
@@ -363,9 +363,9 @@ mod export {
             ),
             ("quorate_feature_level", "feature level of the applied state", status.feature_level),
             (
-                "quorate_feature_level_max",
+                "quorate_max_feature_level",
                 "highest feature level that this node understands",
-                status.feature_level_max,
+                status.max_feature_level,
             ),
             (
                 "quorate_pending_proposals",

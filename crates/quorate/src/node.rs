@@ -27,11 +27,11 @@ use crate::mail::{AppliedPosition, Mail, ProposalMail, ReadMail, read_answer};
 use crate::metrics::{Exporter, Metrics};
 use crate::status::{MemberStatus, NodeStatus, Published};
 use crate::traces::ProposalTrace;
-use crate::workers::APPLIER_QUEUE_LEN_MAX;
+use crate::workers::MAX_APPLIER_QUEUE_LEN;
 
 /// How many reads may be in progress on one node; further reads fail with `Overloaded`. Reads share the applier's queue with
 /// committed entries. The limit is half of that queue, so that slow reads always leave space for the entries.
-const READS_LEN_MAX: usize = APPLIER_QUEUE_LEN_MAX / 2;
+const MAX_READS_LEN: usize = MAX_APPLIER_QUEUE_LEN / 2;
 
 /// The initial capacity of the buffer for a command, in bytes. Most commands fit, so the buffer rarely grows.
 const COMMAND_BYTES_ORDINARY: usize = 320;
@@ -108,7 +108,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// The node must already have been added with [`Node::add_member`]. The other members connect to the address that was passed to `add_member`. The
     /// node needs no list of members, because the first member that connects sends all addresses.
     ///
-    /// A node that starts with an empty folder votes only after it has caught up, so it may use the id of a member that has lost its disk.
+    /// A node that starts with an empty directory votes only after it has caught up, so it may use the id of a member that has lost its disk.
     #[must_use]
     pub fn joins(mut self, cluster: ClusterId) -> Self {
         self.joins = Some(cluster);
@@ -132,7 +132,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 
     /// Encrypts the connections to the other nodes. Each node shows its certificate, and refuses nodes without one. All
-    /// nodes of a cluster need this, or none. The node reads the folder again every few seconds.
+    /// nodes of a cluster need this, or none. The node reads the directory again every few seconds.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
@@ -267,7 +267,7 @@ pub struct Stale<T> {
 
 impl<S: StateMachine> Node<S> {
     pub(crate) fn new(inner: Inner) -> Node<S> {
-        let reads = Arc::new(Semaphore::new(READS_LEN_MAX));
+        let reads = Arc::new(Semaphore::new(MAX_READS_LEN));
         Node { inner: Arc::new(inner), reads, machine: PhantomData }
     }
 
@@ -338,9 +338,9 @@ impl<S: StateMachine> Node<S> {
         command.encode(&mut body);
         // Free the command now that it is encoded, so that a large command is not held in memory twice.
         drop(command);
-        let (bytes, bytes_max) = (body.len(), self.inner.config.command_bytes_max);
-        if bytes > bytes_max {
-            return Err(ProposeError::TooLarge { bytes, bytes_max });
+        let (bytes, max_bytes) = (body.len(), self.inner.config.max_command_bytes);
+        if bytes > max_bytes {
+            return Err(ProposeError::TooLarge { bytes, max_bytes });
         }
         let command = CommandEnvelope {
             kind: CommandKind::User,

@@ -67,7 +67,7 @@ impl<S> Node<S> {
         let node = id.map(known_id).transpose()?;
         let replaces = replaces.map(known_id).transpose()?;
         let change = Change::Add { node, address: address.into(), voter, replaces };
-        self.ask_for_node(ClusterRequest::Join { change, level_max: understood }).await
+        self.ask_for_node(ClusterRequest::Join { change, max_level: understood }).await
     }
 
     /// Sends an operator's request to the cluster, and returns the node id in the answer: the new leader or the added member.

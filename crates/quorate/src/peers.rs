@@ -164,7 +164,7 @@ impl Peers {
         match link.try_send(Frame { kind, body }) {
             Ok(()) => Ok(()),
             Err(SendError::Down) => Err(Unsent::Down),
-            // Do not report a dropped snapshot message: the receiver requests missing snapshot pieces again.
+            // Do not report a dropped snapshot message: the receiver requests missing snapshot chunks again.
             Err(SendError::Full | SendError::TooLarge) if message.is_bulk() => Ok(()),
             Err(error @ (SendError::Full | SendError::TooLarge)) => {
                 tracing::warn!(%to, %error, "a message was dropped");

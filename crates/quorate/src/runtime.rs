@@ -34,7 +34,7 @@ use crate::known_peers::KnownPeers;
 use crate::mail::{ClusterMail, Mail, ProposalMail, ReadMail, StatusAnswers};
 use crate::metrics::{Metrics, Recent};
 use crate::peers::{Peers, Unsent};
-use crate::snapshot_workers::PieceJob;
+use crate::snapshot_workers::ChunkJob;
 use crate::status::{NodeStatus, PeerStatus, Published, percentile_us};
 use crate::tickets::Tickets;
 use crate::traces::ProposalTrace;
@@ -44,7 +44,7 @@ use crate::workers::{ApplierJob, LogJob};
 pub(crate) struct Jobs {
     pub(crate) log: mpsc::Sender<LogJob>,
     pub(crate) applier: mpsc::Sender<ApplierJob>,
-    pub(crate) pieces: mpsc::Sender<PieceJob>,
+    pub(crate) chunks: mpsc::Sender<ChunkJob>,
 }
 
 /// The state of a node's main loop, and its handles to the other parts of the node.
@@ -86,19 +86,19 @@ pub(crate) struct Loop {
 /// The shortest time between two updates of the published status.
 const PUBLISH_EVERY: Duration = Duration::from_millis(20);
 /// The largest number of open status requests to peers.
-const QUESTIONS_LEN_MAX: usize = 64;
+const MAX_QUESTIONS_LEN: usize = 64;
 
 impl Loop {
     /// Runs until the node is stopped or one of its parts has ended. Cancel safe: a turn has no await point.
     pub(crate) async fn run(&mut self) -> Result<(), NodeError> {
-        let mut mails = Vec::with_capacity(self.config.turn_len_max);
+        let mut mails = Vec::with_capacity(self.config.max_turn_len);
         let mut stopped = pin!(self.stop.clone().cancelled_owned());
         let mut timer = pin!(tokio::time::sleep_until(self.next_deadline().into()));
         loop {
             tokio::select! {
                 biased;
                 () = &mut stopped => return Ok(()),
-                count = self.inbox.recv_many(&mut mails, self.config.turn_len_max) => assert!(
+                count = self.inbox.recv_many(&mut mails, self.config.max_turn_len) => assert!(
                     count > 0,
                     "the inbox stays open while the loop runs: its parts hold senders"
                 ),
@@ -217,7 +217,7 @@ impl Loop {
             | PeerMessage::ForwardReply { .. }
             | PeerMessage::ForwardRead { .. }
             | PeerMessage::SnapshotAsk { .. }
-            | PeerMessage::SnapshotPiece { .. }
+            | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::SnapshotFetching { .. }
             | PeerMessage::StateMarks { .. }
@@ -238,7 +238,7 @@ impl Loop {
                 continue;
             }
             let ticket = self.questions.insert(answers.clone());
-            self.questions.keep_newest(QUESTIONS_LEN_MAX);
+            self.questions.keep_newest(MAX_QUESTIONS_LEN);
             self.send(peer, &PeerMessage::StatusRequest { ticket });
         }
     }
@@ -260,8 +260,8 @@ impl Loop {
         match effect {
             Effect::Send { to, message } => self.send(to, &message),
             Effect::Persist(write) => self.queue_for_log(LogJob::Write(write))?,
-            Effect::Fetch { purpose, from, through, bytes_max } => {
-                self.queue_for_log(LogJob::Fetch { purpose, from, through, bytes_max })?;
+            Effect::Fetch { purpose, from, through, max_bytes } => {
+                self.queue_for_log(LogJob::Fetch { purpose, from, through, max_bytes })?;
             }
             Effect::Apply(batch) => {
                 let local = batch.waiting.iter().filter(|waiting| !waiting.forwarded);
@@ -277,11 +277,11 @@ impl Loop {
             Effect::Compact { through, keep } => self.queue_for_log(LogJob::Compact { through, keep })?,
             Effect::TakeSnapshot { term } => self.queue_for_applier(ApplierJob::TakeSnapshot { term })?,
             Effect::Restore { last } => self.queue_for_applier(ApplierJob::Restore { last })?,
-            Effect::ReadPiece { to, last, piece } => {
-                self.queue_for_pieces(PieceJob::Read { to, last, piece })?;
+            Effect::ReadChunk { to, last, chunk } => {
+                self.queue_for_chunks(ChunkJob::Read { to, last, chunk })?;
             }
-            Effect::StorePiece { piece, bytes } => self.queue_for_pieces(PieceJob::Store { piece, bytes })?,
-            Effect::DiscardSnapshot => self.queue_for_pieces(PieceJob::Discard)?,
+            Effect::StoreChunk { chunk, bytes } => self.queue_for_chunks(ChunkJob::Store { chunk, bytes })?,
+            Effect::DiscardSnapshot => self.queue_for_chunks(ChunkJob::Discard)?,
             Effect::Answer { ticket, answered } => self.answer(ticket, answered),
             Effect::RefuseRead { ticket, error } => {
                 self.reads.take(ticket).expect("a read is answered exactly once").refuse(error);
@@ -312,7 +312,7 @@ impl Loop {
             }
             Effect::StartAbove { known } => {
                 // Writing the new start number blocks the main loop. That is acceptable: it happens once, after the data
-                // folder was restored from an older copy, and before this node serves callers.
+                // directory was restored from an older copy, and before this node serves callers.
                 if let Err(error) = self.known_peers.start_above(known) {
                     tracing::error!(%error, "cannot write the new start number of this node, retrying");
                 }
@@ -344,8 +344,8 @@ impl Loop {
         self.jobs.applier.try_send(job).map_err(|error| behind("applier", &error))
     }
 
-    fn queue_for_pieces(&mut self, job: PieceJob) -> Result<(), NodeError> {
-        self.jobs.pieces.try_send(job).map_err(|error| behind("snapshot pieces", &error))
+    fn queue_for_chunks(&mut self, job: ChunkJob) -> Result<(), NodeError> {
+        self.jobs.chunks.try_send(job).map_err(|error| behind("snapshot chunks", &error))
     }
 
     fn queue_for_log(&mut self, job: LogJob) -> Result<(), NodeError> {

@@ -1,11 +1,11 @@
 //! The two threads for snapshots. One writes snapshots of this node's state. The other serves snapshot transfers: it reads
-//! the pieces of a snapshot that peers request, and stores the pieces that peers send. The threads are separate because
+//! the chunks of a snapshot that peers request, and stores the chunks that peers send. The threads are separate because
 //! writing a large snapshot takes minutes, and a transfer must not wait that long.
 
 use bytes::Bytes;
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, NodeId};
-use quorate_replica::input::{Input, Piece};
+use quorate_replica::input::{Chunk, Input};
 use quorate_replica::state_machine::Snapshot;
 use quorate_wal::{Incoming, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter, incoming};
 use tokio::sync::mpsc;
@@ -19,20 +19,20 @@ pub(crate) struct WriteJob {
     pub(crate) write: Snapshot,
 }
 
-/// A job for the thread that reads and stores the pieces of a snapshot during a transfer.
-pub(crate) enum PieceJob {
-    /// Read a piece of a local snapshot, to send it to a peer.
-    Read { to: NodeId, last: EntryId, piece: u64 },
-    /// Store a snapshot piece that a peer has sent.
-    Store { piece: u64, bytes: Bytes },
+/// A job for the thread that reads and stores the chunks of a snapshot during a transfer.
+pub(crate) enum ChunkJob {
+    /// Read a chunk of a local snapshot, to send it to a peer.
+    Read { to: NodeId, last: EntryId, chunk: u64 },
+    /// Store a snapshot chunk that a peer has sent.
+    Store { chunk: u64, bytes: Bytes },
     /// Remove the partly received snapshot.
     Discard,
 }
 
 /// How many snapshots may wait to be written. The replica takes one snapshot at a time.
-pub(crate) const WRITE_QUEUE_LEN_MAX: usize = 1;
-/// How many jobs to read or store a snapshot piece may be queued. The replica requests only a few pieces at a time.
-pub(crate) const PIECE_QUEUE_LEN_MAX: usize = 1_024;
+pub(crate) const MAX_WRITE_QUEUE_LEN: usize = 1;
+/// How many jobs to read or store a snapshot chunk may be queued. The replica requests only a few chunks at a time.
+pub(crate) const MAX_CHUNK_QUEUE_LEN: usize = 1_024;
 
 /// The thread that writes snapshots of this node's state.
 pub(crate) struct SnapshotWorker {
@@ -97,24 +97,24 @@ impl From<LogError> for Unwritten {
     }
 }
 
-/// The thread for snapshot transfers: it reads the snapshot pieces that peers request, and stores the pieces that peers send.
-pub(crate) struct PieceWorker {
+/// The thread for snapshot transfers: it reads the snapshot chunks that peers request, and stores the chunks that peers send.
+pub(crate) struct ChunkWorker {
     pub(crate) disk: RealDisk,
     pub(crate) options: SnapshotOptions,
-    pub(crate) jobs: mpsc::Receiver<PieceJob>,
+    pub(crate) jobs: mpsc::Receiver<ChunkJob>,
     pub(crate) inbox: mpsc::Sender<Mail>,
     pub(crate) arriving: Option<Incoming<RealDisk>>,
 }
 
-impl PieceWorker {
-    /// Reads and stores snapshot pieces until the node's main loop has ended and closed the job queue.
+impl ChunkWorker {
+    /// Reads and stores snapshot chunks until the node's main loop has ended and closed the job queue.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(job) = self.jobs.blocking_recv() {
             let input = match job {
-                PieceJob::Read { to, last, piece } => {
-                    Some(Input::PieceRead { to, last, found: self.read(last, piece)? })
+                ChunkJob::Read { to, last, chunk } => {
+                    Some(Input::ChunkRead { to, last, found: self.read(last, chunk)? })
                 }
-                PieceJob::Store { piece, bytes } => Some(match self.store(piece, &bytes) {
+                ChunkJob::Store { chunk, bytes } => Some(match self.store(chunk, &bytes) {
                     Ok(input) => input,
                     Err(error @ LogError::Io { .. }) => return Err(failed(error)),
                     Err(error @ (LogError::LevelTooNew(_) | LogError::NewerFormat { .. })) => {
@@ -122,16 +122,16 @@ impl PieceWorker {
                     }
                     Err(error @ LogError::Full { .. }) => {
                         tracing::warn!(%error, "the disk has no space for a peer's snapshot, retrying later");
-                        // A snapshot piece may be only partly written. Drop the transfer's state, so that the next attempt reloads it from disk.
+                        // A snapshot chunk may be only partly written. Drop the transfer's state, so that the next attempt reloads it from disk.
                         self.arriving = None;
-                        Input::PieceNoRoom
+                        Input::ChunkNoRoom
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "ignored an invalid piece of a peer's snapshot");
-                        Input::PieceRefused
+                        tracing::warn!(%error, "ignored an invalid chunk of a peer's snapshot");
+                        Input::ChunkRefused
                     }
                 }),
-                PieceJob::Discard => {
+                ChunkJob::Discard => {
                     self.arriving = None;
                     incoming::remove(&self.disk).map_err(failed)?;
                     None
@@ -144,46 +144,46 @@ impl PieceWorker {
         Ok(())
     }
 
-    fn read(&self, last: EntryId, piece: u64) -> Result<Piece, NodeError> {
+    fn read(&self, last: EntryId, chunk: u64) -> Result<Chunk, NodeError> {
         let read = SnapshotFile::open(&self.disk, &self.options, last).and_then(|file| {
-            let Some(file) = file else { return Ok(Piece::Gone) };
+            let Some(file) = file else { return Ok(Chunk::Gone) };
             let name = file.name();
-            Ok(file.piece(piece)?.map_or(Piece::Gone, |bytes| Piece::Here { name, piece, bytes }))
+            Ok(file.chunk(chunk)?.map_or(Chunk::Gone, |bytes| Chunk::Here { name, chunk, bytes }))
         });
         match read {
             Ok(found) => Ok(found),
             Err(error @ LogError::Corrupt { .. }) => {
                 tracing::error!(%error, "a snapshot of this node is damaged, taking a new one");
-                Ok(Piece::Damaged)
+                Ok(Chunk::Damaged)
             }
             // The requested snapshot file is gone, because a newer snapshot has just replaced it.
             Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
-                Ok(Piece::Gone)
+                Ok(Chunk::Gone)
             }
             Err(error) => Err(failed(error)),
         }
     }
 
-    fn store(&mut self, piece: u64, bytes: &Bytes) -> Result<Input, LogError> {
-        if piece == 0 {
+    fn store(&mut self, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
+        if chunk == 0 {
             let begun = Incoming::begin(&self.disk, self.options, bytes)?;
             let (last, found) = (begun.name().last, begun.next() - 1);
             tracing::info!(last = %last, bytes = begun.name().bytes, found, "fetches a snapshot");
             self.arriving = Some(begun);
         } else {
-            let Some(arriving) = &mut self.arriving else { return Ok(Input::PieceRefused) };
-            if !arriving.take(piece, bytes)? {
-                return Ok(Input::PieceRefused);
+            let Some(arriving) = &mut self.arriving else { return Ok(Input::ChunkRefused) };
+            if !arriving.take(chunk, bytes)? {
+                return Ok(Input::ChunkRefused);
             }
         }
-        let arriving = self.arriving.take().expect("a piece belongs to a snapshot that has begun");
-        let (name, next, pieces) = (arriving.name(), arriving.next(), arriving.pieces());
-        let whole = if next == pieces {
+        let arriving = self.arriving.take().expect("a chunk belongs to a snapshot that has begun");
+        let (name, next, chunks) = (arriving.name(), arriving.next(), arriving.chunks());
+        let whole = if next == chunks {
             Some(arriving.finish()?)
         } else {
             self.arriving = Some(arriving);
             None
         };
-        Ok(Input::PieceStored { name, next, pieces, whole })
+        Ok(Input::ChunkStored { name, next, chunks, whole })
     }
 }

@@ -13,9 +13,9 @@ use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::stored::Stored;
-use quorate_raft::types::{ClusterId, GroupId, NODE_ID_MAX, NodeId};
+use quorate_raft::types::{ClusterId, GroupId, MAX_NODE_ID, NodeId};
 use quorate_replica::applier::Applier;
-use quorate_replica::command_codec::ENVELOPE_BYTES_MAX;
+use quorate_replica::command_codec::MAX_ENVELOPE_BYTES;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::input::Input;
 use quorate_replica::peer_codec;
@@ -49,19 +49,19 @@ use crate::node::{Inner, Listen, Node, NodeBuilder};
 use crate::peers::{Connect, KnownMembers, Peers};
 use crate::runtime::{Jobs, Loop};
 use crate::snapshot_workers::{
-    PIECE_QUEUE_LEN_MAX, PieceJob, PieceWorker, SnapshotWorker, WRITE_QUEUE_LEN_MAX,
+    ChunkJob, ChunkWorker, MAX_CHUNK_QUEUE_LEN, MAX_WRITE_QUEUE_LEN, SnapshotWorker,
 };
 use crate::status::{NodeStatus, Published};
 use crate::tickets::Tickets;
-use crate::traces::TRACES_LEN_MAX;
+use crate::traces::MAX_TRACES_LEN;
 use crate::watch::{NodeParts, Shutdown, Watched, Workers};
 use crate::workers::{
-    APPLIER_QUEUE_LEN_MAX, ApplierJob, ApplierWorker, LOG_QUEUE_LEN_MAX, LogJob, LogWorker,
-    READER_QUEUE_LEN_MAX, ReaderWorker, SpareWorker,
+    ApplierJob, ApplierWorker, LogJob, LogWorker, MAX_APPLIER_QUEUE_LEN, MAX_LOG_QUEUE_LEN,
+    MAX_READER_QUEUE_LEN, ReaderWorker, SpareWorker,
 };
 
 /// The locked data directory.
-enum Folder {
+enum Directory {
     /// The node belongs to no cluster yet, so it has no log.
     Empty(DataDir<RealDisk>, NodeRecord),
     Open(Box<Log<RealDisk>>),
@@ -71,7 +71,7 @@ enum Folder {
 struct Wired<S: StateMachine> {
     plan: Plan,
     main_loop: Loop,
-    folder: Folder,
+    directory: Directory,
     applier: Applier<S>,
     shared: SharedParts,
     raft: RaftConfig,
@@ -141,7 +141,7 @@ impl<S: StateMachine> NodeBuilder<S> {
             runtime.block_on(async move {
                 // If the caller has stopped waiting, `send` drops the node, which stops it.
                 match wire(self, plan, machine, &handle).await {
-                    Ok((wired, inner)) if matches!(wired.folder, Folder::Empty(..)) => {
+                    Ok((wired, inner)) if matches!(wired.directory, Directory::Empty(..)) => {
                         drop(sender.send(Ok(Node::new(inner))));
                         let shutdown = wired.shutdown.clone();
                         match wired.bootstrap().await {
@@ -182,20 +182,22 @@ impl<S: StateMachine> Wired<S> {
         let cluster =
             find_cluster(&bootstrap, &mut self.main_loop, &self.applier, &mut self.shared.applier_queue)
                 .await?;
-        let Folder::Empty(dir, record) = self.folder else { unreachable!("only an empty node bootstraps") };
+        let Directory::Empty(dir, record) = self.directory else {
+            unreachable!("only an empty node bootstraps")
+        };
         let opened = record.bootstrap(&dir, &cluster).and_then(|()| {
             open_log(
                 dir,
                 Wanted { cluster: cluster.id, node: self.plan.node },
                 record.incarnation,
                 &self.main_loop.config,
-                self.shared.options.level_max,
+                self.shared.options.max_level,
             )
         });
         let (log, stored, identity) =
             opened.map_err(|error| NodeError::Bootstrap(self.plan.data_error(error).to_string()))?;
         tracing::info!(node, cluster = %cluster.id, founder = !stored.hard_state.behind, "bootstrapped");
-        self.folder = Folder::Open(Box::new(log));
+        self.directory = Directory::Open(Box::new(log));
         self.shared.options.cluster = cluster.id;
         self.main_loop.known_peers.attach(identity, stored.hard_state.behind);
         self.main_loop.replica.on_bootstrapped(Raft::new(self.raft.clone(), stored));
@@ -211,8 +213,8 @@ impl<S: StateMachine> Wired<S> {
 
     /// Starts the worker threads and the main loop.
     fn start(self) -> Result<Watched, StartError> {
-        let Wired { plan, main_loop, folder, applier, shared, shutdown, .. } = self;
-        let Folder::Open(log) = folder else { unreachable!("a node starts after its bootstrap") };
+        let Wired { plan, main_loop, directory, applier, shared, shutdown, .. } = self;
+        let Directory::Open(log) = directory else { unreachable!("a node starts after its bootstrap") };
         if main_loop.replica.raft().is_behind() {
             tracing::info!(
                 node = plan.node.get(),
@@ -238,17 +240,17 @@ async fn wire<S: StateMachine>(
     let listener = listen(links, builder.listen, plan.own_address()).await?;
     let listens = listener.local_addr().to_string();
     let config = builder.config;
-    let understood = Level::supported_with(machine.feature_level_max());
+    let understood = Level::supported_with(machine.max_feature_level());
     let welcome = Arc::new(KnownMembers::default());
     let known_peers = Arc::new(KnownPeers::new(Arc::clone(&welcome)));
     // Nobody can know the address of a single node that listens on any free port, so it need not wait for calls.
     let is_hidden = plan.own_address() == ALONE && picks_port;
-    let Opened { disk, folder, stored, bootstrap, incarnation } =
+    let Opened { disk, directory, stored, bootstrap, incarnation } =
         open(&plan, &config, understood, &known_peers, is_hidden)?;
     let bootstrap = Arc::new(SharedBootstrap::new(bootstrap));
 
-    let (inbox, mails) = mpsc::channel(config.inbox_len_max);
-    let inbox_budget = Arc::new(InboxBudget::new(config.inbox_bytes_max, config.pending_bytes_max));
+    let (inbox, mails) = mpsc::channel(config.max_inbox_len);
+    let inbox_budget = Arc::new(InboxBudget::new(config.max_inbox_bytes, config.max_pending_bytes));
     let stop = CancellationToken::new();
     let links_stop = CancellationToken::new();
     let tasks = TaskTracker::new();
@@ -267,12 +269,12 @@ async fn wire<S: StateMachine>(
     };
     let peers = Arc::new(Peers::new(connect, links_stop.clone(), welcome));
 
-    let piece_bytes = config.snapshot_piece_bytes;
+    let chunk_bytes = config.snapshot_chunk_bytes;
     let (cluster, group) = (bootstrap.cluster().unwrap_or(ClusterId::NIL), GroupId::default());
-    let options = SnapshotOptions { cluster, group, piece_bytes, level_max: understood };
+    let options = SnapshotOptions { cluster, group, chunk_bytes, max_level: understood };
     let held = Level {
-        engine: config.engine_level_max.unwrap_or(u16::MAX),
-        machine: config.feature_level_max.unwrap_or(u16::MAX),
+        engine: config.max_engine_level.unwrap_or(u16::MAX),
+        machine: config.max_feature_level.unwrap_or(u16::MAX),
     };
     let features = understood.or_lower(held);
     let mut applier = Applier::new(machine, understood, SessionLimits::default());
@@ -290,10 +292,10 @@ async fn wire<S: StateMachine>(
     let published = Published { status, replica: replica.status().metrics };
     let (published_sender, published) = watch::channel(Arc::new(published));
     let backups = BackupSource::new(disk.clone(), options);
-    let (log_jobs, log_queue) = mpsc::channel(LOG_QUEUE_LEN_MAX);
-    let (applier_jobs, applier_queue) = mpsc::channel(APPLIER_QUEUE_LEN_MAX);
-    let (piece_jobs, piece_queue) = mpsc::channel(PIECE_QUEUE_LEN_MAX);
-    let jobs = Jobs { log: log_jobs, applier: applier_jobs, pieces: piece_jobs };
+    let (log_jobs, log_queue) = mpsc::channel(MAX_LOG_QUEUE_LEN);
+    let (applier_jobs, applier_queue) = mpsc::channel(MAX_APPLIER_QUEUE_LEN);
+    let (chunk_jobs, chunk_queue) = mpsc::channel(MAX_CHUNK_QUEUE_LEN);
+    let jobs = Jobs { log: log_jobs, applier: applier_jobs, chunks: chunk_jobs };
     let shared = SharedParts {
         disk,
         options,
@@ -302,9 +304,9 @@ async fn wire<S: StateMachine>(
         clock: clock.clone(),
         log_queue,
         applier_queue,
-        piece_queue,
+        chunk_queue,
     };
-    let (traces, _) = broadcast::channel(TRACES_LEN_MAX);
+    let (traces, _) = broadcast::channel(MAX_TRACES_LEN);
     let main_loop = Loop {
         replica,
         config: config.clone(),
@@ -352,7 +354,7 @@ async fn wire<S: StateMachine>(
         traces,
     };
     let shutdown = Shutdown { node: plan.node, tasks, links_stop, stop, ended: ended_sender };
-    Ok((Wired { plan, main_loop, folder, applier, shared, raft, shutdown }, inner))
+    Ok((Wired { plan, main_loop, directory, applier, shared, raft, shutdown }, inner))
 }
 
 /// The handles that the worker threads of a node share, and the queues of jobs from the main loop.
@@ -364,7 +366,7 @@ struct SharedParts {
     clock: Clock,
     log_queue: mpsc::Receiver<LogJob>,
     applier_queue: mpsc::Receiver<ApplierJob>,
-    piece_queue: mpsc::Receiver<PieceJob>,
+    chunk_queue: mpsc::Receiver<ChunkJob>,
 }
 
 /// Creates the worker threads of a node.
@@ -374,9 +376,9 @@ fn workers<S: StateMachine>(
     applier: Applier<S>,
     metrics: &Arc<Metrics>,
 ) -> Workers<S> {
-    let SharedParts { disk, options, peers, inbox, clock, log_queue, applier_queue, piece_queue } = shared;
-    let (reader_jobs, reader_queue) = mpsc::channel(READER_QUEUE_LEN_MAX);
-    let (write_jobs, write_queue) = mpsc::channel(WRITE_QUEUE_LEN_MAX);
+    let SharedParts { disk, options, peers, inbox, clock, log_queue, applier_queue, chunk_queue } = shared;
+    let (reader_jobs, reader_queue) = mpsc::channel(MAX_READER_QUEUE_LEN);
+    let (write_jobs, write_queue) = mpsc::channel(MAX_WRITE_QUEUE_LEN);
     // A capacity of 1 is enough: the log thread requests only one preallocated segment file at a time.
     let (spare_jobs, spare_queue) = mpsc::channel(1);
     let (spares_in, spares) = mpsc::channel(1);
@@ -405,7 +407,7 @@ fn workers<S: StateMachine>(
             metrics: Arc::clone(metrics),
         },
         snapshots: SnapshotWorker { disk: disk.clone(), options, jobs: write_queue, inbox: inbox.clone() },
-        pieces: PieceWorker { disk, options, jobs: piece_queue, inbox, arriving: None },
+        chunks: ChunkWorker { disk, options, jobs: chunk_queue, inbox, arriving: None },
     }
 }
 
@@ -428,7 +430,7 @@ fn check<S>(builder: &NodeBuilder<S>) -> Result<Plan, StartError> {
         return refuse(what);
     }
     let Some(node) = NodeId::checked(builder.id) else {
-        return refuse(format!("node ids are numbers from 1 to {NODE_ID_MAX}, not {}", builder.id));
+        return refuse(format!("node ids are numbers from 1 to {MAX_NODE_ID}, not {}", builder.id));
     };
     if let Some(Err(error)) = builder.tls.as_ref().map(|tls| tls.check_node(builder.id)) {
         return refuse(error.to_string());
@@ -441,14 +443,14 @@ fn check<S>(builder: &NodeBuilder<S>) -> Result<Plan, StartError> {
     if members.is_empty() {
         members.push((builder.id, ALONE.to_string()));
     }
-    if members.len() > MEMBERS_LEN_MAX {
-        return refuse(format!("{} members, the limit is {MEMBERS_LEN_MAX}", members.len()));
+    if members.len() > MAX_MEMBERS_LEN {
+        return refuse(format!("{} members, the limit is {MAX_MEMBERS_LEN}", members.len()));
     }
     members.sort();
     let mut voters = BTreeSet::new();
     for (id, _) in &members {
         let Some(id) = NodeId::checked(*id) else {
-            return refuse(format!("a member has id {id}: node ids are numbers from 1 to {NODE_ID_MAX}"));
+            return refuse(format!("a member has id {id}: node ids are numbers from 1 to {MAX_NODE_ID}"));
         };
         if !voters.insert(id) {
             return refuse(format!("two members have the id {}", id.get()));
@@ -526,7 +528,7 @@ async fn bind(listen: Listen, own_address: String) -> Result<Listener, StartErro
 /// What a node finds in its data directory.
 struct Opened {
     disk: RealDisk,
-    folder: Folder,
+    directory: Directory,
     stored: Stored,
     bootstrap: Bootstrap,
     incarnation: u128,
@@ -537,7 +539,7 @@ struct Opened {
 fn open(
     plan: &Plan,
     config: &Config,
-    level_max: Level,
+    max_level: Level,
     known_peers: &KnownPeers,
     forms_at_once: bool,
 ) -> Result<Opened, StartError> {
@@ -561,7 +563,7 @@ fn open(
                     let stored = Stored::of_entries(HardState::default(), Vec::new());
                     return Ok(Opened {
                         disk,
-                        folder: Folder::Empty(dir, record),
+                        directory: Directory::Empty(dir, record),
                         stored,
                         bootstrap,
                         incarnation,
@@ -571,11 +573,11 @@ fn open(
                 cluster.id
             }
         };
-        let (log, stored, identity) = open_log(dir, Wanted { cluster, node }, fresh, config, level_max)?;
+        let (log, stored, identity) = open_log(dir, Wanted { cluster, node }, fresh, config, max_level)?;
         let (bootstrap, incarnation) =
             (Bootstrap::member(identity.cluster().clone()), identity.incarnation());
         known_peers.attach(identity, stored.hard_state.behind);
-        Ok(Opened { disk, folder: Folder::Open(Box::new(log)), stored, bootstrap, incarnation })
+        Ok(Opened { disk, directory: Directory::Open(Box::new(log)), stored, bootstrap, incarnation })
     };
     open().map_err(|source| plan.data_error(source))
 }
@@ -586,14 +588,14 @@ fn open_log(
     wanted: Wanted,
     fresh: u128,
     config: &Config,
-    level_max: Level,
+    max_level: Level,
 ) -> Result<(Log<RealDisk>, Stored, Identity<RealDisk>), LogError> {
     let (identity, _) = Identity::open_or_create(&dir, wanted, fresh)?;
     let options = LogOptions {
         segment_bytes: config.segment_bytes,
-        window_bytes_max: config.window_bytes_max,
+        max_window_bytes: config.max_window_bytes,
         opens_damaged: true,
-        level_max,
+        max_level,
         ..identity.log_options()
     };
     let (log, stored) = Log::open(dir, options)?;
@@ -612,8 +614,8 @@ fn endpoint(
     welcome: Arc<KnownMembers>,
 ) -> Result<Endpoint, StartError> {
     let limits = TransportConfig {
-        peer_queue_len_max: config.peer_queue_len_max,
-        wire_version_max: config.wire_version_max,
+        max_peer_queue_len: config.max_peer_queue_len,
+        max_wire_version: config.max_wire_version,
         ..TransportConfig::default()
     };
     limits.validate().map_err(StartError::Config)?;
@@ -640,7 +642,7 @@ fn endpoint(
     })
 }
 
-/// Derives the incarnation (the random id of the data folder) that this node presents to `peer`: the first 16 bytes of SHA-256 over the real
+/// Derives the incarnation (the random id of the data directory) that this node presents to `peer`: the first 16 bytes of SHA-256 over the real
 /// incarnation and the peer's id. Each peer sees a different value, so it cannot use that value to impersonate this node to another peer.
 fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
     u128::from_le_bytes(short_hash(&[&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat()))
@@ -663,7 +665,7 @@ fn connect(
 }
 
 /// Converts an event of a peer link into an item for the main loop's inbox. A connect or disconnect may lose messages, so the Raft core must probe
-/// the peer. On the snapshot link both events are ignored, because lost snapshot pieces are requested again anyway.
+/// the peer. On the snapshot link both events are ignored, because lost snapshot chunks are requested again anyway.
 #[allow(clippy::needless_pass_by_value)] // The shape that the link wants.
 fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
     match event {
@@ -711,31 +713,31 @@ fn replica_config(
         election_timeout_ticks: config.ticks(config.election_timeout),
         heartbeat_ticks: config.ticks(config.heartbeat),
         priority: config.priority,
-        append_bytes_max: config.append_bytes_max,
-        inflight_appends_max: config.inflight_appends_max,
-        inflight_bytes_max: config.inflight_bytes_max,
-        uncommitted_bytes_max: config.uncommitted_bytes_max,
-        command_bytes_max: config.command_bytes_max + ENVELOPE_BYTES_MAX,
-        window_bytes_max: config.window_bytes_max,
+        max_append_bytes: config.max_append_bytes,
+        max_inflight_appends: config.max_inflight_appends,
+        max_inflight_bytes: config.max_inflight_bytes,
+        max_uncommitted_bytes: config.max_uncommitted_bytes,
+        max_command_bytes: config.max_command_bytes + MAX_ENVELOPE_BYTES,
+        max_window_bytes: config.max_window_bytes,
         features,
         seal_key,
         greeting_ticks: config.ticks(config.election_timeout),
-        clock_skew_max_ms: u64::try_from(config.clock_skew_max.as_millis()).unwrap_or(u64::MAX),
+        max_clock_skew_ms: u64::try_from(config.max_clock_skew.as_millis()).unwrap_or(u64::MAX),
         lease: config.lease(),
         ..RaftConfig::new(plan.node)
     };
     raft.validate().map_err(|error| StartError::Config(error.to_string()))?;
     let replica = ReplicaConfig {
-        command_bytes_max: config.command_bytes_max,
+        max_command_bytes: config.max_command_bytes,
         tick_us: u64::try_from(config.tick.as_micros()).unwrap_or(u64::MAX),
         proposal_timeout_ticks: config
             .ticks(config.proposal_timeout.min(Duration::from_millis(KEY_DELAY_MS))),
         read_timeout_ticks: config.ticks(config.read_timeout),
         retry_pause_ticks: config.ticks(RETRY_PAUSE),
         forward_retry_ticks: config.ticks(config.election_timeout),
-        pending_bytes_max: config.pending_bytes_max,
-        snapshot_log_bytes_min: config.snapshot_log_bytes_min,
-        snapshot_entries_min: config.snapshot_entries_min,
+        max_pending_bytes: config.max_pending_bytes,
+        min_snapshot_log_bytes: config.min_snapshot_log_bytes,
+        min_snapshot_entries: config.min_snapshot_entries,
         snapshot_retry_ticks: config.ticks(SNAPSHOT_RETRY),
         snapshot_pin_ticks: config.ticks(SNAPSHOT_PIN),
         snapshot_send_bytes_per_tick: config.per_tick(config.snapshot_send_bytes_per_second),
@@ -758,7 +760,7 @@ fn first_status(
         peer_address,
         api_address,
         voter: true,
-        feature_level_max: u64::from(features.machine),
+        max_feature_level: u64::from(features.machine),
         ..NodeStatus::default()
     };
     fixed.now(&replica.status(), &Histogram::default(), Vec::new())
@@ -766,12 +768,12 @@ fn first_status(
 
 /// A cluster of one has no peers and listens on any free local port.
 const ALONE: &str = "127.0.0.1:0";
-/// Pieces of a snapshot that do not arrive within this time are requested again.
+/// Chunks of a snapshot that do not arrive within this time are requested again.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(4);
-/// How long a snapshot is kept for a peer that has stopped requesting pieces: longer than a restart of the peer.
+/// How long a snapshot is kept for a peer that has stopped requesting chunks: longer than a restart of the peer.
 const SNAPSHOT_PIN: Duration = Duration::from_secs(120);
 /// The largest number of members.
-const MEMBERS_LEN_MAX: usize = 31;
+const MAX_MEMBERS_LEN: usize = 31;
 /// How long the node waits before it retries a refused proposal or read. A random time of up to the same length is added.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 

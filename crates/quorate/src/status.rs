@@ -113,7 +113,7 @@ pub struct NodeStatus {
     /// The feature level of the node's state; 0 if the node has applied nothing since its start, or does not report the level.
     pub feature_level: u64,
     /// The highest feature level that the node says it supports; 0 if the node does not report the level.
-    pub feature_level_max: u64,
+    pub max_feature_level: u64,
     /// The other nodes, as this node sees them.
     pub peers: Vec<PeerStatus>,
 }
@@ -164,11 +164,11 @@ pub struct MemberStatus {
 /// The version of the format in which a `NodeStatus` is sent to peers.
 const VERSION: u8 = 1;
 /// The size limit for each string in an encoded `NodeStatus`, in bytes. A longer string is cut.
-const TEXT_BYTES_MAX: usize = 1024;
+const MAX_TEXT_BYTES: usize = 1024;
 /// The cap on the remaining lease time in a status. It is needed because the lease is infinite in a cluster with a single voter.
-const LEASE_MS_SHOWN_MAX: u64 = 3_600_000;
+const MAX_LEASE_MS_SHOWN: u64 = 3_600_000;
 /// The largest number of peers in a status.
-const PEERS_LEN_MAX: u64 = 64;
+const MAX_PEERS_LEN: u64 = 64;
 
 impl NodeStatus {
     /// Updates the status to the current state of the node.
@@ -192,7 +192,7 @@ impl NodeStatus {
             applied_index: replica.applied_through.0,
             base_index: replica.raft.base.index.0,
             snapshot_index: replica.raft.snapshot.index.0,
-            lease_ms: replica.raft.lease_left_us.map_or(0, |us| (us / 1_000).min(LEASE_MS_SHOWN_MAX)),
+            lease_ms: replica.raft.lease_left_us.map_or(0, |us| (us / 1_000).min(MAX_LEASE_MS_SHOWN)),
             damaged_entries: replica.raft.damaged_len,
             state_lost: replica.raft.state_lost,
             pending: replica.pending_len as u64,
@@ -234,8 +234,8 @@ impl NodeStatus {
         let mut status = NodeStatus { role, ..NodeStatus::default() };
         status.fields().take(&mut bytes)?;
         let count = take_number(&mut bytes)?;
-        if count > PEERS_LEN_MAX {
-            return Err(format!("{count} peers, the limit is {PEERS_LEN_MAX}"));
+        if count > MAX_PEERS_LEN {
+            return Err(format!("{count} peers, the limit is {MAX_PEERS_LEN}"));
         }
         for _ in 0..count {
             let known = bytes.try_get_u8().map_err(short)? != 0;
@@ -268,7 +268,7 @@ impl NodeStatus {
                 &mut self.priority,
                 &mut self.damaged_entries,
                 &mut self.feature_level,
-                &mut self.feature_level_max,
+                &mut self.max_feature_level,
                 &mut self.voters,
                 &mut self.voters_active,
                 &mut self.timer_late_ms,
@@ -320,7 +320,7 @@ impl Fields<'_> {
     fn put(self, out: &mut BytesMut) {
         out.put_u64_le(self.texts.len() as u64);
         for text in self.texts {
-            let mut len = text.len().min(TEXT_BYTES_MAX);
+            let mut len = text.len().min(MAX_TEXT_BYTES);
             while !text.is_char_boundary(len) {
                 len -= 1;
             }
@@ -357,7 +357,7 @@ fn take_list<T>(
 
 fn take_text(bytes: &mut Bytes) -> Result<String, String> {
     let len = usize::try_from(take_number(bytes)?).unwrap_or(usize::MAX);
-    if len > TEXT_BYTES_MAX || len > bytes.len() {
+    if len > MAX_TEXT_BYTES || len > bytes.len() {
         return Err(format!("a text of {len} bytes in a status"));
     }
     String::from_utf8(bytes.split_to(len).to_vec()).map_err(|_| "a text that is not UTF-8".to_string())
@@ -413,7 +413,7 @@ mod tests {
             commit_p50_us: 1_024,
             commit_p99_us: 2_048,
             feature_level: 1,
-            feature_level_max: 2,
+            max_feature_level: 2,
             priority: 70,
             rests: true,
             damaged_entries: 4,

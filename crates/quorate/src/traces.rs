@@ -8,7 +8,7 @@ use quorate_replica::explain::{LeaderTrace, Step, Trace};
 use crate::runtime::Loop;
 
 /// How many traces are buffered for a subscriber of [`Node::traces`](crate::Node::traces).
-pub(crate) const TRACES_LEN_MAX: usize = 256;
+pub(crate) const MAX_TRACES_LEN: usize = 256;
 
 /// The steps (appended, committed and so on) that the leader recorded for one traced proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]

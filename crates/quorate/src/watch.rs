@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::{NodeError, StartError};
 use crate::runtime::Loop;
-use crate::snapshot_workers::{PieceWorker, SnapshotWorker};
+use crate::snapshot_workers::{ChunkWorker, SnapshotWorker};
 use crate::workers::{ApplierWorker, LogWorker, ReaderWorker, SpareWorker};
 
 /// The worker threads.
@@ -26,7 +26,7 @@ pub(crate) struct Workers<S: StateMachine> {
     pub(crate) spare: SpareWorker,
     pub(crate) applier: ApplierWorker<S>,
     pub(crate) snapshots: SnapshotWorker,
-    pub(crate) pieces: PieceWorker,
+    pub(crate) chunks: ChunkWorker,
 }
 
 /// The parts of a node before they are started.
@@ -81,14 +81,14 @@ impl Watched {
     pub(crate) fn start<S: StateMachine>(parts: NodeParts<S>) -> Result<Watched, StartError> {
         let NodeParts { mut main_loop, workers, shutdown } = parts;
         let node = shutdown.node;
-        let Workers { log, reader, spare, applier, snapshots, pieces } = workers;
+        let Workers { log, reader, spare, applier, snapshots, chunks } = workers;
         let threads = vec![
             ("log", spawn(node, "log", move || log.run())?),
             ("log reader", spawn(node, "log reader", move || reader.run())?),
             ("spare", spawn(node, "spare", move || spare.run())?),
             ("applier", spawn(node, "applier", move || applier.run())?),
             ("snapshots", spawn(node, "snapshots", move || snapshots.run())?),
-            ("pieces", spawn(node, "pieces", move || pieces.run())?),
+            ("chunks", spawn(node, "chunks", move || chunks.run())?),
         ];
         let main_loop = tokio::spawn(async move { main_loop.run().await });
         Ok(Watched { main_loop, threads, shutdown })

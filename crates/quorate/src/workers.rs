@@ -29,7 +29,7 @@ pub(crate) enum LogJob {
     /// Persist a write, then send the messages that wait for it to be durable.
     Write(Write),
     /// Read entries back, without delaying later writes.
-    Fetch { purpose: FetchPurpose, from: Index, through: Index, bytes_max: usize },
+    Fetch { purpose: FetchPurpose, from: Index, through: Index, max_bytes: usize },
     /// Delete the log entries and the older snapshots that a new snapshot has made unnecessary.
     Compact { through: Index, keep: Vec<EntryId> },
 }
@@ -58,17 +58,17 @@ pub(crate) enum ApplierJob {
 
 /// How many jobs may wait for the log thread. The limits of the protocol keep the queue much shorter. A full queue
 /// means that the disk has not answered for minutes, and the node stops.
-pub(crate) const LOG_QUEUE_LEN_MAX: usize = 65_536;
+pub(crate) const MAX_LOG_QUEUE_LEN: usize = 65_536;
 /// How many jobs may wait for the applier thread. The replica queues only a few batches of entries at a time, and reads may
 /// fill at most half of the queue.
-pub(crate) const APPLIER_QUEUE_LEN_MAX: usize = 65_536;
+pub(crate) const MAX_APPLIER_QUEUE_LEN: usize = 65_536;
 /// How many reads of the log may wait. The core requests at most one for each peer and one for the applier.
-pub(crate) const READER_QUEUE_LEN_MAX: usize = 256;
+pub(crate) const MAX_READER_QUEUE_LEN: usize = 256;
 /// The largest number of writes for one fsync.
-const WRITES_PER_SYNC_MAX: usize = 1_024;
+const MAX_WRITES_PER_SYNC: usize = 1_024;
 /// The log thread stops adding writes to one fsync when their entries reach this many bytes; the last write may exceed the
 /// limit. Larger batches are not faster, and a batch above the maximum segment size could not be read back.
-const BYTES_PER_SYNC_MAX: usize = 16 << 20;
+const MAX_BYTES_PER_SYNC: usize = 16 << 20;
 
 /// The writes for the next fsync.
 #[derive(Default)]
@@ -85,7 +85,7 @@ impl Gathered {
     }
 
     fn is_full(&self) -> bool {
-        self.writes.len() >= WRITES_PER_SYNC_MAX || self.bytes >= BYTES_PER_SYNC_MAX
+        self.writes.len() >= MAX_WRITES_PER_SYNC || self.bytes >= MAX_BYTES_PER_SYNC
     }
 }
 
@@ -121,10 +121,10 @@ impl LogWorker {
                             gathered.push(write);
                         }
                     }
-                    LogJob::Fetch { purpose, from, through, bytes_max } => {
+                    LogJob::Fetch { purpose, from, through, max_bytes } => {
                         // Persist the gathered writes first, because they may contain the entries to fetch.
                         self.write(std::mem::take(&mut gathered))?;
-                        self.plan(purpose, from, through, bytes_max)?;
+                        self.plan(purpose, from, through, max_bytes)?;
                     }
                     LogJob::Compact { through, keep } => {
                         self.write(std::mem::take(&mut gathered))?;
@@ -143,7 +143,7 @@ impl LogWorker {
             self.write(std::mem::take(&mut gathered))?;
             self.prepare_next_segment()?;
         }
-        // Stop the thread that prepares segment files (`SpareWorker`), and wait for it. It must end before the lock of the data folder is released.
+        // Stop the thread that prepares segment files (`SpareWorker`), and wait for it. It must end before the lock of the data directory is released.
         drop(self.spare_jobs);
         while self.spares.blocking_recv().is_some() {}
         // If closing the log fails, the only consequence is that the next start cannot prove where the log ended.
@@ -222,11 +222,11 @@ impl LogWorker {
         purpose: FetchPurpose,
         from: Index,
         through: Index,
-        bytes_max: usize,
+        max_bytes: usize,
     ) -> Result<(), NodeError> {
         // A requested entry can be missing only if it was just compacted, and the Raft core has not yet received the report
         // of that compaction. All other entries that the core can request have already been written by this thread.
-        let Some(plan) = self.log.plan(from, through, bytes_max) else {
+        let Some(plan) = self.log.plan(from, through, max_bytes) else {
             assert!(from <= self.log.base().index, "an entry that is asked for is in the log");
             report(&self.inbox, Mail::Done(Input::Fetched { purpose, entries: Vec::new() }));
             return Ok(());
@@ -377,7 +377,7 @@ mod tests {
     use quorate_raft::stored::Stored;
     use quorate_raft::types::NodeId;
 
-    use super::{BYTES_PER_SYNC_MAX, Gathered};
+    use super::{Gathered, MAX_BYTES_PER_SYNC};
 
     #[test]
     fn one_fsync_covers_a_bounded_number_of_bytes() {
@@ -391,7 +391,7 @@ mod tests {
             let command = Bytes::from(vec![0; command_bytes]);
             raft.step(Input::Propose { ticket: 1, command, timestamp_ms: 0 });
             gathered.push(raft.ready().write.expect("the command is written"));
-            assert!(gathered.bytes < BYTES_PER_SYNC_MAX + 2 * command_bytes, "{} bytes", gathered.bytes);
+            assert!(gathered.bytes < MAX_BYTES_PER_SYNC + 2 * command_bytes, "{} bytes", gathered.bytes);
         }
         assert!(gathered.writes.len() > 8, "several writes share one fsync");
     }

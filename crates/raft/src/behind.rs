@@ -1,4 +1,4 @@
-//! Members that have lost data: the data folder is empty, or an older copy from a snapshot of a file system or a virtual machine. Such a node has
+//! Members that have lost data: the data directory is empty, or an older copy from a snapshot of a file system or a virtual machine. Such a node has
 //! forgotten entries that a leader has counted, its term, and votes that a candidate has counted. Raft relies on all three (thesis 3.6.1, 3.8).
 //!
 //! The loss is found in three ways:
@@ -35,7 +35,7 @@ use crate::state::Greeting;
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
-    /// Begins the period in which a newly started node does not vote. Peers can use this time to report that the node's data folder is an older copy.
+    /// Begins the period in which a newly started node does not vote. Peers can use this time to report that the node's data directory is an older copy.
     ///
     /// If the node already knows that it has lost data (`behind`), it also picks a new random id for its reports of that loss to the leader.
     pub(crate) fn begin_greeting(&mut self) {
@@ -48,7 +48,7 @@ impl Raft {
         }
     }
 
-    /// Records that the peer `by` has accepted this node's connection. A peer refuses the connection if it detects that this node's data folder is an
+    /// Records that the peer `by` has accepted this node's connection. A peer refuses the connection if it detects that this node's data directory is an
     /// older copy. For this reason, a newly started node waits before it votes. The wait ends early once all other voters have accepted the
     /// connection.
     pub(crate) fn on_accepted(&mut self, by: NodeId) {
@@ -63,7 +63,7 @@ impl Raft {
         }
     }
 
-    /// Marks this node as behind: a peer remembers a later start of this node, so this node's data folder is an older copy.
+    /// Marks this node as behind: a peer remembers a later start of this node, so this node's data directory is an older copy.
     pub(crate) fn on_older_copy(&mut self) {
         if !self.hard_state.behind {
             self.note_loss();
@@ -171,14 +171,14 @@ impl Raft {
         self.hard_state.vote = vote.filter(|_| term == self.hard_state.term);
         self.out.facts.push(Fact::Behind { last: self.log.last });
         if !matches!(self.role, RoleState::Follower(_)) {
-            self.become_follower(None, "its data folder is an older copy");
+            self.become_follower(None, "its data directory is an older copy");
         }
     }
 
     /// Picks a new random id for reporting this node's data loss to the leader. The leader repeats the id in its answers, so the node can ignore
     /// answers to earlier reports.
     fn draw_loss(&mut self) {
-        self.loss = 1 + self.rng.below(LOSS_NUMBER_MAX);
+        self.loss = 1 + self.rng.below(MAX_LOSS_NUMBER);
         self.loss_known_in = None;
     }
 
@@ -205,5 +205,5 @@ impl Raft {
     }
 }
 
-/// The upper limit for the random id that a node puts into its report of a data loss. It is below `NUMBER_MAX`, the largest number that the codec accepts.
-const LOSS_NUMBER_MAX: u64 = 1 << 61;
+/// The upper limit for the random id that a node puts into its report of a data loss. It is below `MAX_NUMBER`, the largest number that the codec accepts.
+const MAX_LOSS_NUMBER: u64 = 1 << 61;

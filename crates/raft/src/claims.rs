@@ -8,7 +8,7 @@ use crate::entry::{Entry, Payload};
 use crate::message::Message;
 use crate::planted::{self, Bug};
 use crate::raft::Raft;
-use crate::repair::REPAIR_IDS_MAX;
+use crate::repair::MAX_REPAIR_IDS;
 use crate::role::RoleState;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, Term};
@@ -16,7 +16,7 @@ use crate::types::{EntryId, Index, NodeId, Term};
 impl Raft {
     /// Checks a received message. If a correct peer could not have sent it, returns the reason.
     pub(crate) fn refute(&self, from: NodeId, term: Term, message: &Message) -> Option<&'static str> {
-        if term > self.term_max() && !planted::is(Bug::TermOfAnyHeight) {
+        if term > self.max_term() && !planted::is(Bug::TermOfAnyHeight) {
             return Some("the term is higher than elections can have brought it");
         }
         match message {
@@ -47,7 +47,7 @@ impl Raft {
             | Message::HeartbeatResponse { .. } => self.refute_answer(term, message),
             Message::RepairRequest { wanted, .. } => {
                 let rises = wanted.windows(2).all(|pair| pair[0].index < pair[1].index);
-                (!rises || wanted.len() > REPAIR_IDS_MAX)
+                (!rises || wanted.len() > MAX_REPAIR_IDS)
                     .then_some("the wanted entries are too many or not in order")
             }
             Message::PreVoteResponse { .. }
@@ -68,8 +68,8 @@ impl Raft {
 
     /// The highest term that this node accepts in a message, so that a hostile member cannot use up all terms. The limit depends only on the wall
     /// clock, so all nodes agree on it, even after downtime. It grows with time, so new elections always become possible again.
-    pub(crate) fn term_max(&self) -> Term {
-        let by_time = (self.wall_ms / 1_000).saturating_mul(TERMS_PER_SECOND_MAX);
+    pub(crate) fn max_term(&self) -> Term {
+        let by_time = (self.wall_ms / 1_000).saturating_mul(MAX_TERMS_PER_SECOND);
         Term(by_time.clamp(TERM_MAX_WITHOUT_CLOCK, TERM_MAX_EVER))
     }
 
@@ -146,7 +146,7 @@ impl Raft {
     /// The reason why a received snapshot cannot belong to this cluster's log, if there is one.
     pub(crate) fn refute_snapshot(&self, meta: &SnapshotMeta) -> Option<&'static str> {
         let last = meta.last;
-        if meta.term > self.term_max() {
+        if meta.term > self.max_term() {
             return Some("the term is higher than elections can have brought it");
         }
         let term = self.log.term_at(last.index);
@@ -180,9 +180,9 @@ fn refute_entries(term: Term, prev: EntryId, entries: &[Entry]) -> Option<&'stat
 
 /// The highest term that a node accepts grows by this much for each second since 1970. So elections stay possible after a hostile member has raised
 /// the term to the limit.
-const TERMS_PER_SECOND_MAX: u64 = 1 << 29;
-/// A node refuses terms above a limit that grows with the wall clock (see `term_max`). This is the minimum of that limit. It applies if the time is
+const MAX_TERMS_PER_SECOND: u64 = 1 << 29;
+/// A node refuses terms above a limit that grows with the wall clock (see `max_term`). This is the minimum of that limit. It applies if the time is
 /// unknown or close to 1970.
 const TERM_MAX_WITHOUT_CLOCK: u64 = 1 << 40;
-/// A node never accepts a term above this value, even if its wall clock is far ahead (see `term_max`). This keeps terms within the codec's range.
+/// A node never accepts a term above this value, even if its wall clock is far ahead (see `max_term`). This keeps terms within the codec's range.
 const TERM_MAX_EVER: u64 = 1 << 61;

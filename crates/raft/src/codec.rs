@@ -43,12 +43,12 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::config::PRIORITY_MAX;
+use crate::config::MAX_PRIORITY;
 use crate::entry::{Entry, Membership, Payload};
 use crate::level::Level;
-use crate::membership::ADDRESS_BYTES_MAX;
+use crate::membership::MAX_ADDRESS_BYTES;
 use crate::message::{Envelope, Ground, Loss, Message, Standing};
-use crate::types::{EntryId, Index, NUMBER_MAX, NodeId, Term};
+use crate::types::{EntryId, Index, MAX_NUMBER, NodeId, Term};
 
 /// Why bytes could not be decoded.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -151,32 +151,32 @@ impl Membership {
     /// Encodes this membership and appends the bytes to `out`.
     ///
     /// # Panics
-    /// If a list in the membership has more than [`MEMBERS_LEN_MAX`] nodes, or an address is too long.
+    /// If a list in the membership has more than [`MAX_MEMBERS_LEN`] nodes, or an address is too long.
     pub fn encode(&self, out: &mut BytesMut) {
-        let put_len = |out: &mut BytesMut, len: usize, len_max: usize| {
-            assert!(len <= len_max, "members and their addresses are bounded");
+        let put_len = |out: &mut BytesMut, len: usize, max_len: usize| {
+            assert!(len <= max_len, "members and their addresses are bounded");
             out.put_u16_le(u16::try_from(len).expect("the bounds fit 16 bits"));
         };
         for list in [&self.voters, &self.voters_outgoing, &self.learners] {
-            put_len(out, list.len(), MEMBERS_LEN_MAX);
+            put_len(out, list.len(), MAX_MEMBERS_LEN);
             list.iter().for_each(|node| out.put_u64_le(node.get()));
         }
-        put_len(out, self.promotions.len(), MEMBERS_LEN_MAX);
+        put_len(out, self.promotions.len(), MAX_MEMBERS_LEN);
         for (learner, replaced) in &self.promotions {
             out.put_u64_le(learner.get());
             out.put_u64_le(replaced.map_or(0, NodeId::get));
         }
-        put_len(out, self.addresses.len(), MEMBERS_LEN_MAX);
+        put_len(out, self.addresses.len(), MAX_MEMBERS_LEN);
         for (node, address) in &self.addresses {
             out.put_u64_le(node.get());
-            put_len(out, address.len(), ADDRESS_BYTES_MAX);
+            put_len(out, address.len(), MAX_ADDRESS_BYTES);
             out.put_slice(address.as_bytes());
         }
         if self.reserved_ids.is_empty() {
             return out.put_u64_le(self.id_given);
         }
         out.put_u64_le(self.id_given | HAS_RESERVED_IDS);
-        put_len(out, self.reserved_ids.len(), MEMBERS_LEN_MAX);
+        put_len(out, self.reserved_ids.len(), MAX_MEMBERS_LEN);
         self.reserved_ids.iter().for_each(|node| out.put_u64_le(node.get()));
     }
 
@@ -198,7 +198,7 @@ impl Membership {
         let promotions = from.by_node(Reader::node_if_any)?;
         let addresses = from.by_node(|from| {
             let len = usize::from(from.u16()?);
-            if len > ADDRESS_BYTES_MAX {
+            if len > MAX_ADDRESS_BYTES {
                 return Err(DecodeError::Invalid("the length of an address"));
             }
             from.text(len)
@@ -208,7 +208,7 @@ impl Membership {
         let has_reserved = flagged != id_given;
         let reserved_ids =
             if has_reserved { from.by_node(|_| Ok(()))?.into_keys().collect() } else { BTreeSet::new() };
-        if id_given > NUMBER_MAX || has_reserved && reserved_ids.is_empty() {
+        if id_given > MAX_NUMBER || has_reserved && reserved_ids.is_empty() {
             return Err(DecodeError::Invalid("the highest id given"));
         }
         let membership =
@@ -379,18 +379,18 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a term, an index or a round. Refuses values above [`NUMBER_MAX`], so that adding two of them cannot overflow.
+    /// Reads a term, an index or a round. Refuses values above [`MAX_NUMBER`], so that adding two of them cannot overflow.
     pub fn number(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let number = self.u64()?;
-        if number > NUMBER_MAX { Err(DecodeError::Invalid(what)) } else { Ok(number) }
+        if number > MAX_NUMBER { Err(DecodeError::Invalid(what)) } else { Ok(number) }
     }
 
-    /// Reads a term: a `u64` of at most `NUMBER_MAX`.
+    /// Reads a term: a `u64` of at most `MAX_NUMBER`.
     pub fn term(&mut self) -> Result<Term, DecodeError> {
         self.number("a term").map(Term)
     }
 
-    /// Reads a log index: a `u64` of at most `NUMBER_MAX`.
+    /// Reads a log index: a `u64` of at most `MAX_NUMBER`.
     pub fn index(&mut self) -> Result<Index, DecodeError> {
         self.number("an index").map(Index)
     }
@@ -449,7 +449,7 @@ impl Reader<'_> {
         mut item: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<BTreeMap<NodeId, T>, DecodeError> {
         let len = usize::from(self.u16()?);
-        if len > MEMBERS_LEN_MAX {
+        if len > MAX_MEMBERS_LEN {
             return Err(DecodeError::Invalid("the number of members"));
         }
         let mut items = BTreeMap::new();
@@ -527,7 +527,7 @@ impl Reader<'_> {
 
     fn standing(&mut self) -> Result<Standing, DecodeError> {
         let (priority, disk_ticks, flags) = (self.u8()?, self.u32()?, self.u8()?);
-        if priority > PRIORITY_MAX || flags > 7 {
+        if priority > MAX_PRIORITY || flags > 7 {
             return Err(DecodeError::Invalid("how fit a node is to lead"));
         }
         let [rests, full, may_vote] = [1, 2, 4].map(|flag| flags & flag != 0);
@@ -536,7 +536,7 @@ impl Reader<'_> {
 }
 
 /// The maximum number of nodes in one list of a membership.
-pub const MEMBERS_LEN_MAX: usize = 1_024;
+pub const MAX_MEMBERS_LEN: usize = 1_024;
 /// Set in an encoded `Membership::id_given` if the list of reserved ids follows.
 const HAS_RESERVED_IDS: u64 = 1 << 63;
 /// The first byte of an encoded envelope: the version of the wire format.

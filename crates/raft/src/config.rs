@@ -20,33 +20,33 @@ pub struct Config {
     /// The leader sends a heartbeat at least this often.
     pub heartbeat_ticks: u64,
     /// The maximum total size of the entries in one append message, in bytes. A single larger entry is still sent.
-    pub append_bytes_max: usize,
+    pub max_append_bytes: usize,
     /// How many append messages to one peer may be unanswered.
-    pub inflight_appends_max: usize,
+    pub max_inflight_appends: usize,
     /// The maximum bytes of entries that the leader may have sent to one peer without an acknowledgement.
-    pub inflight_bytes_max: usize,
+    pub max_inflight_bytes: usize,
     /// How many bytes of entries the leader may hold uncommitted before it refuses proposals as `Overloaded`.
-    pub uncommitted_bytes_max: usize,
+    pub max_uncommitted_bytes: usize,
     /// The largest command, in bytes.
-    pub command_bytes_max: usize,
+    pub max_command_bytes: usize,
     /// The size limit of the window, the cache of recent entries in memory, in bytes.
-    pub window_bytes_max: usize,
+    pub max_window_bytes: usize,
     /// How many reads may wait for their heartbeat round.
-    pub reads_len_max: usize,
+    pub max_reads_len: usize,
     /// Enables donations: a voter sends a candidate the entries that the candidate's log lacks, and the candidate appends them. Only tests disable
     /// donations. Without them, some failures would leave the cluster unable to elect a leader.
     pub donation: bool,
-    /// How much this node is preferred as the leader, from 0 to [`PRIORITY_MAX`]. The leadership moves to a fit voter of higher priority
+    /// How much this node is preferred as the leader, from 0 to [`MAX_PRIORITY`]. The leadership moves to a fit voter of higher priority
     /// once the cluster is stable. A node of priority 0 leads only if no other node can, and only as long as necessary.
     pub priority: u8,
     /// How far the timestamp of an entry may differ from the wall clocks of a quorum, in milliseconds. Only the expiry of replicated data
     /// depends on it.
-    pub clock_skew_max_ms: u64,
+    pub max_clock_skew_ms: u64,
     /// The feature level that this binary supports, sent to the leader in each heartbeat response. The protocol only carries the number.
     pub features: Level,
     /// The longest time, in ticks, that a newly started node waits for the other voters to accept its connections before it votes (`behind.rs`).
     pub greeting_ticks: u64,
-    /// The secret key from this node's data folder. The node uses it to create and verify keyed hashes ([`seal`](crate::seal)).
+    /// The secret key from this node's data directory. The node uses it to create and verify keyed hashes ([`seal`](crate::seal)).
     pub seal_key: u128,
     /// Leases, with which a leader answers reads without a heartbeat round (thesis 6.4.1). `None`: every read waits for a round, and this
     /// node gives no promises to leaders.
@@ -61,21 +61,21 @@ pub struct LeaseConfig {
     pub promise_us: u64,
     /// By how many percent the clock of one node may run faster than that of another. If the difference is larger, a read may miss the
     /// newest writes; nothing else is affected.
-    pub clock_drift_max_percent: u64,
+    pub max_clock_drift_percent: u64,
 }
 
 impl LeaseConfig {
     /// The length of the lease, by the leader's clock, if a peer promises not to vote for `promise_us`. The peer's clock may run faster, so the
     /// result is `promise_us / (1 + maximum drift)`, minus a millisecond for the rounding of both clocks.
     pub fn lease_us(&self, promise_us: u64) -> u64 {
-        let by_own_clock = u128::from(promise_us) * 100 / u128::from(100 + self.clock_drift_max_percent);
+        let by_own_clock = u128::from(promise_us) * 100 / u128::from(100 + self.max_clock_drift_percent);
         u64::try_from(by_own_clock).unwrap_or(u64::MAX).saturating_sub(MARGIN_US)
     }
 
     /// Whether the settings are valid.
     pub(crate) fn is_sound(&self) -> bool {
-        (1..=DRIFT_PERCENT_MAX).contains(&self.clock_drift_max_percent)
-            && self.promise_us <= PROMISE_US_MAX
+        (1..=MAX_DRIFT_PERCENT).contains(&self.max_clock_drift_percent)
+            && self.promise_us <= MAX_PROMISE_US
             && self.lease_us(self.promise_us) > 0
     }
 }
@@ -89,16 +89,16 @@ impl Config {
             seed: node.get(),
             election_timeout_ticks: 1_000,
             heartbeat_ticks: 100,
-            append_bytes_max: 1 << 20,
-            inflight_appends_max: 256,
-            inflight_bytes_max: 16 << 20,
-            uncommitted_bytes_max: 64 << 20,
-            command_bytes_max: 1 << 20,
-            window_bytes_max: 64 << 20,
-            reads_len_max: 65_536,
+            max_append_bytes: 1 << 20,
+            max_inflight_appends: 256,
+            max_inflight_bytes: 16 << 20,
+            max_uncommitted_bytes: 64 << 20,
+            max_command_bytes: 1 << 20,
+            max_window_bytes: 64 << 20,
+            max_reads_len: 65_536,
             donation: true,
-            priority: PRIORITY_MAX,
-            clock_skew_max_ms: 1_000,
+            priority: MAX_PRIORITY,
+            max_clock_skew_ms: 1_000,
             features: Level::FIRST,
             greeting_ticks: 0,
             seal_key: 0,
@@ -108,14 +108,14 @@ impl Config {
 
     /// Returns the settings with read leases turned on.
     #[must_use]
-    pub fn with_lease(self, promise_us: u64, clock_drift_max_percent: u64) -> Config {
-        Config { lease: Some(LeaseConfig { promise_us, clock_drift_max_percent }), ..self }
+    pub fn with_lease(self, promise_us: u64, max_clock_drift_percent: u64) -> Config {
+        Config { lease: Some(LeaseConfig { promise_us, max_clock_drift_percent }), ..self }
     }
 
     /// A disk counts as slow if a write takes at least this many ticks and other disks are faster. Smaller differences are no reason to move
     /// the leadership.
     pub(crate) fn slow_disk_ticks(&self) -> u64 {
-        (self.heartbeat_ticks / 4).max(SLOW_DISK_TICKS_MIN)
+        (self.heartbeat_ticks / 4).max(MIN_SLOW_DISK_TICKS)
     }
 
     /// Checks that the limits fit together.
@@ -130,25 +130,25 @@ impl Config {
                 "election_timeout_ticks must be at least twice heartbeat_ticks: one lost heartbeat must not start an election",
             ),
             (
-                self.election_timeout_ticks <= TIMEOUT_TICKS_MAX,
+                self.election_timeout_ticks <= MAX_TIMEOUT_TICKS,
                 "election_timeout_ticks must be at most 2^40: sums of timeouts must not wrap",
             ),
             (
                 self.greeting_ticks <= self.election_timeout_ticks,
                 "greeting_ticks must be at most election_timeout_ticks: a node that stands for election has waited",
             ),
-            (self.append_bytes_max >= 1, "append_bytes_max must be at least 1"),
-            (self.inflight_appends_max >= 1, "inflight_appends_max must be at least 1"),
-            (self.inflight_bytes_max >= 1, "inflight_bytes_max must be at least 1"),
-            (self.uncommitted_bytes_max >= 1, "uncommitted_bytes_max must be at least 1"),
+            (self.max_append_bytes >= 1, "max_append_bytes must be at least 1"),
+            (self.max_inflight_appends >= 1, "max_inflight_appends must be at least 1"),
+            (self.max_inflight_bytes >= 1, "max_inflight_bytes must be at least 1"),
+            (self.max_uncommitted_bytes >= 1, "max_uncommitted_bytes must be at least 1"),
             (
-                u32::try_from(self.command_bytes_max).is_ok(),
-                "command_bytes_max must be below 2^32: the length of a command is written in 32 bits",
+                u32::try_from(self.max_command_bytes).is_ok(),
+                "max_command_bytes must be below 2^32: the length of a command is written in 32 bits",
             ),
-            (self.window_bytes_max >= 1, "window_bytes_max must be at least 1"),
-            (self.reads_len_max >= 1, "reads_len_max must be at least 1"),
-            (self.priority <= PRIORITY_MAX, "priority must be between 0 and 100"),
-            (self.clock_skew_max_ms >= 1, "clock_skew_max_ms must be at least 1"),
+            (self.max_window_bytes >= 1, "max_window_bytes must be at least 1"),
+            (self.max_reads_len >= 1, "max_reads_len must be at least 1"),
+            (self.priority <= MAX_PRIORITY, "priority must be between 0 and 100"),
+            (self.max_clock_skew_ms >= 1, "max_clock_skew_ms must be at least 1"),
             (
                 self.lease.is_none_or(|lease| lease.is_sound()),
                 "a lease needs a bound on clock drift of 1 to 100 percent, and a promise of more than 2 ms and at most an hour",
@@ -166,15 +166,15 @@ impl Config {
 pub const SEED_WITHOUT_CHANCE: u64 = u64::MAX;
 
 /// The highest priority, which is also the default.
-pub const PRIORITY_MAX: u8 = 100;
+pub const MAX_PRIORITY: u8 = 100;
 
 /// The upper limit of the election timeout, in ticks. It is much larger than any real timeout, but small multiples of it still fit into a `u64`.
-const TIMEOUT_TICKS_MAX: u64 = 1 << 40;
+const MAX_TIMEOUT_TICKS: u64 = 1 << 40;
 /// A safety margin for the rounding of clocks, in microseconds. It is subtracted from each lease.
 const MARGIN_US: u64 = 1_000;
 /// The largest drift that makes sense: one clock runs twice as fast as another.
-const DRIFT_PERCENT_MAX: u64 = 100;
+const MAX_DRIFT_PERCENT: u64 = 100;
 /// The upper limit of `LeaseConfig::promise_us`: one hour. A node does not vote for `promise_us` after each start.
-const PROMISE_US_MAX: u64 = 3_600_000_000;
+const MAX_PROMISE_US: u64 = 3_600_000_000;
 /// The lowest threshold for a slow disk. Even a fast write can measure one tick, if it begins at the end of a tick.
-const SLOW_DISK_TICKS_MIN: u64 = 2;
+const MIN_SLOW_DISK_TICKS: u64 = 2;

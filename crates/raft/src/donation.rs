@@ -33,7 +33,7 @@ impl Raft {
         if !self.config.donation || !holds || self.log.damage.has_hole_between(last.index, through.next()) {
             return false;
         }
-        match self.log.entries(from, through, self.config.append_bytes_max) {
+        match self.log.entries(from, through, self.config.max_append_bytes) {
             Some(entries) if entries.is_empty() => false,
             Some(entries) => {
                 self.send(to, Message::Donation { prev: last, entries });

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::config::PRIORITY_MAX;
+use crate::config::MAX_PRIORITY;
 use crate::entry::{Entry, HardState, Membership, Payload};
 use crate::message::{Ground, Message};
 use crate::planted::{self, Bug};
@@ -92,8 +92,8 @@ impl Raft {
     /// 3.4). The lower the priority of this node, the longer it waits, up to half an election timeout more.
     pub(crate) fn restart_election_timer(&mut self) {
         let timeout = self.config.election_timeout_ticks;
-        let lacks = u64::from(PRIORITY_MAX.saturating_sub(self.config.priority));
-        let delay = timeout * lacks / (2 * u64::from(PRIORITY_MAX));
+        let lacks = u64::from(MAX_PRIORITY.saturating_sub(self.config.priority));
+        let delay = timeout * lacks / (2 * u64::from(MAX_PRIORITY));
         self.suspicion = None;
         self.election_elapsed_ticks = 0;
         self.election_due_ticks = timeout + self.rng.below(timeout) + delay;

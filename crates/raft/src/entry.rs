@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::types::{EntryId, NUMBER_MAX, NodeId, Term};
+use crate::types::{EntryId, MAX_NUMBER, NodeId, Term};
 
 /// One slot of the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -62,7 +62,7 @@ pub struct HardState {
     pub term: Term,
     /// The node that this node voted for in the current term.
     pub vote: Option<NodeId>,
-    /// This node may have forgotten entries and votes, because its data folder was empty or is an older copy: it neither votes nor counts until it has
+    /// This node may have forgotten entries and votes, because its data directory was empty or is an older copy: it neither votes nor counts until it has
     /// caught up (`behind.rs`).
     pub behind: bool,
 }
@@ -80,7 +80,7 @@ impl HardState {
         let vote_is_sound = node == 0 || NodeId::checked(node).is_some();
         let hard_state =
             HardState { term: Term(term), vote: NodeId::checked(node), behind: vote & BEHIND != 0 };
-        (term <= NUMBER_MAX && vote_is_sound).then_some(hard_state)
+        (term <= MAX_NUMBER && vote_is_sound).then_some(hard_state)
     }
 }
 

@@ -15,7 +15,7 @@
 //! And if two requests cross, the longer log wins, then the lower id. If all of this fails, the
 //! election timer is still running.
 
-use crate::config::{Config, PRIORITY_MAX};
+use crate::config::{Config, MAX_PRIORITY};
 use crate::message::{Envelope, Ground, Message};
 use crate::raft::Raft;
 use crate::ready::Fact;
@@ -113,9 +113,9 @@ impl Raft {
     fn stagger_ticks(&self, leader: NodeId) -> u64 {
         let Config { node, heartbeat_ticks, priority, .. } = self.config;
         let ahead = self.other_voters().into_iter().filter(|voter| *voter < node && *voter != leader);
-        let step_ticks = (heartbeat_ticks / STEPS_PER_HEARTBEAT).max(STEP_TICKS_MIN);
-        let lacks = u64::from(PRIORITY_MAX - priority);
-        ahead.count() as u64 * step_ticks + heartbeat_ticks * lacks / u64::from(PRIORITY_MAX)
+        let step_ticks = (heartbeat_ticks / STEPS_PER_HEARTBEAT).max(MIN_STEP_TICKS);
+        let lacks = u64::from(MAX_PRIORITY - priority);
+        ahead.count() as u64 * step_ticks + heartbeat_ticks * lacks / u64::from(MAX_PRIORITY)
     }
 }
 
@@ -123,4 +123,4 @@ impl Raft {
 /// data center.
 const STEPS_PER_HEARTBEAT: u64 = 5;
 /// A wait of one tick can end at once, if it begins at the end of a tick.
-const STEP_TICKS_MIN: u64 = 2;
+const MIN_STEP_TICKS: u64 = 2;

@@ -59,7 +59,7 @@ impl Raft {
         let unfit = self.fitness.rest.lasts()
             || (self.config.priority == 0 && !planted::is(Bug::PriorityZeroElected));
         let stands_already = matches!(self.role, RoleState::Candidate(_));
-        if alone || !unfit || stands_already || self.fitness.passed >= PASSED_TIMEOUTS_MAX {
+        if alone || !unfit || stands_already || self.fitness.passed >= MAX_PASSED_TIMEOUTS {
             return false;
         }
         self.fitness.passed += 1;
@@ -68,4 +68,4 @@ impl Raft {
 }
 
 /// How many election timeouts an unfit node waits before it starts an election anyway. A node is unfit if it has priority 0 or recently failed as the leader.
-const PASSED_TIMEOUTS_MAX: u64 = 2;
+const MAX_PASSED_TIMEOUTS: u64 = 2;

@@ -122,7 +122,7 @@ fn check_leader(raft: &Raft, leader: &Leader) {
         assert!(raft.log.term_at(leader.term_first) == Some(last.term), "a term begins with a no-op");
     }
     assert!(!leader.peers.contains_key(&raft.config.node), "a leader is no peer of itself");
-    assert!(leader.reads.len <= raft.config.reads_len_max, "the number of waiting reads is bounded");
+    assert!(leader.reads.len <= raft.config.max_reads_len, "the number of waiting reads is bounded");
     assert!(raft.successor() != Some(raft.config.node), "a leader does not hand over to itself");
     let members = raft.membership().members();
     let is_known = |node: &NodeId| *node == raft.config.node || leader.peers.contains_key(node);
@@ -159,7 +159,7 @@ fn check_progress(raft: &Raft, progress: &Progress) {
                 before = *index;
             }
             assert!(before < progress.next, "unanswered messages were sent");
-            assert!(inflight.len() <= raft.config.inflight_appends_max, "the window in flight is bounded");
+            assert!(inflight.len() <= raft.config.max_inflight_appends, "the window in flight is bounded");
             let bytes: usize = inflight.iter().map(|(_, bytes)| bytes).sum();
             assert!(bytes == *inflight_bytes, "the bytes in flight are counted");
         }

@@ -17,10 +17,10 @@ use crate::types::{EntryId, Index, NodeId};
 impl Raft {
     /// Appends a command to the log, or refuses it without any effect.
     pub(crate) fn on_propose(&mut self, ticket: u64, command: Bytes, timestamp_ms: u64) {
-        // If all entries are committed, `uncommitted_bytes_max` does not apply. Otherwise a command larger than that limit could never be accepted.
+        // If all entries are committed, `max_uncommitted_bytes` does not apply. Otherwise a command larger than that limit could never be accepted.
         let uncommitted_bytes = self.log.uncommitted_bytes();
         let over_budget = uncommitted_bytes > 0
-            && uncommitted_bytes.saturating_add(command.len()) > self.config.uncommitted_bytes_max
+            && uncommitted_bytes.saturating_add(command.len()) > self.config.max_uncommitted_bytes
             && !planted::is(Bug::UncommittedBytesUnbounded);
         let refusal = if !matches!(self.role, RoleState::Leader(_)) {
             Refusal::NotLeader { leader: self.leader() }
@@ -28,7 +28,7 @@ impl Raft {
             Refusal::DiskFull
         } else if self.successor().is_some() && !planted::is(Bug::ProposalsTakenWhileHandingOver) {
             Refusal::HandingOver
-        } else if command.len() > self.config.command_bytes_max {
+        } else if command.len() > self.config.max_command_bytes {
             Refusal::TooLarge
         } else if over_budget || self.log.is_full() {
             Refusal::Overloaded
@@ -40,12 +40,12 @@ impl Raft {
         self.out.refused.push((ticket, refusal));
     }
 
-    /// The bytes of uncommitted entries, as they count against `uncommitted_bytes_max`.
+    /// The bytes of uncommitted entries, as they count against `max_uncommitted_bytes`.
     pub fn uncommitted_bytes(&self) -> usize {
         self.log.uncommitted_bytes()
     }
 
-    /// The largest number of entry bytes in flight (sent but not acknowledged) to any one peer. It exceeds `inflight_bytes_max` by at most one
+    /// The largest number of entry bytes in flight (sent but not acknowledged) to any one peer. It exceeds `max_inflight_bytes` by at most one
     /// message. 0 if this node is not the leader.
     pub fn inflight_bytes(&self) -> usize {
         let RoleState::Leader(leader) = &self.role else { return 0 };
@@ -59,7 +59,7 @@ impl Raft {
             self.out.refused.push((ticket, Refusal::NotLeader { leader: leader_known }));
             return;
         };
-        if leader.reads.len >= self.config.reads_len_max {
+        if leader.reads.len >= self.config.max_reads_len {
             self.out.refused.push((ticket, Refusal::Overloaded));
         } else {
             leader.reads.hold(ticket);
@@ -147,7 +147,7 @@ impl Raft {
         let reads = self.reading_back || leader.peers.values().any(|peer| peer.fetching.is_some());
         let owes = !leader.peers.is_empty() && (self.log.writes_under_way() > 0 || reads);
         leader.disk_silent_ticks = if owes { leader.disk_silent_ticks.saturating_add(elapsed) } else { 0 };
-        let disk_hangs = leader.disk_silent_ticks >= timeout.saturating_mul(DISK_SILENT_TIMEOUTS_MAX);
+        let disk_hangs = leader.disk_silent_ticks >= timeout.saturating_mul(MAX_DISK_SILENT_TIMEOUTS);
         leader.heartbeat_elapsed_ticks = leader.heartbeat_elapsed_ticks.saturating_add(elapsed);
         let due = leader.heartbeat_elapsed_ticks >= self.config.heartbeat_ticks;
         // Check-quorum (thesis 6.2): a leader that does not reach a quorum cannot serve clients, and the nodes that still hear it must be
@@ -279,7 +279,7 @@ impl Raft {
     /// Sends each peer the entries that it lacks, up to the limit for unacknowledged appends. Entries are batched into as few messages as possible.
     pub(crate) fn send_appends(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
-        let (last, bytes_max, round) = (self.log.last.index, self.config.append_bytes_max, leader.round);
+        let (last, max_bytes, round) = (self.log.last.index, self.config.max_append_bytes, leader.round);
         let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
         for to in peers {
             // The loop ends: each message with entries counts toward the limit of unanswered messages, and a probe or a snapshot offer is sent only once.
@@ -290,7 +290,7 @@ impl Raft {
                 if next <= self.log.base.index {
                     progress.on_behind_log();
                 }
-                let entries = self.log.entries(next, last, bytes_max);
+                let entries = self.log.entries(next, last, max_bytes);
                 match (&progress.sending, entries) {
                     (Sending::Snapshot { .. }, _) => {
                         progress.sending = Sending::Snapshot { offered: true };
@@ -330,9 +330,9 @@ impl Raft {
 
     /// Requests a disk read of entries for `peer` that are no longer in memory, from `from` up to `through` at most.
     pub(crate) fn fetch(&mut self, peer: NodeId, purpose: FetchFor, from: Index, through: Index) {
-        let (through, bytes_max) =
-            (through.min(self.log.window_first().prev()), self.config.append_bytes_max);
-        self.out.fetches.push(Fetch { peer, purpose, from, through, bytes_max });
+        let (through, max_bytes) =
+            (through.min(self.log.window_first().prev()), self.config.max_append_bytes);
+        self.out.fetches.push(Fetch { peer, purpose, from, through, max_bytes });
     }
 
     /// Sends `peer` the entries that were read from disk for it, if they are still the next ones for the peer and still match the log. During the
@@ -356,4 +356,4 @@ impl Raft {
 
 /// The leader steps down if its own disk has not answered for this many election timeouts. The limit is generous, because a new leader's disk may be
 /// just as slow.
-const DISK_SILENT_TIMEOUTS_MAX: u64 = 4;
+const MAX_DISK_SILENT_TIMEOUTS: u64 = 4;

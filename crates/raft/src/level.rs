@@ -21,7 +21,7 @@ impl Level {
 
     /// The highest feature level that this binary supports. `machine` is the highest version of the state machine's rules that the application supports.
     pub fn supported_with(machine: u16) -> Level {
-        Level { engine: ENGINE_LEVEL_MAX, machine }
+        Level { engine: MAX_ENGINE_LEVEL, machine }
     }
 
     /// Whether a binary that supports the feature level `self` also supports `other`. True if `self.engine >= other.engine` and
@@ -61,4 +61,4 @@ impl fmt::Display for Level {
 
 /// The newest version of Quorate's own rules for applying entries (`Level::engine`). A release that changes these rules raises this version by one.
 /// That release must still follow the old rules while the cluster uses an older version.
-pub const ENGINE_LEVEL_MAX: u16 = 1;
+pub const MAX_ENGINE_LEVEL: u16 = 1;

@@ -59,7 +59,7 @@
 //! that id to compare logs when it votes. Until a peer has sent the content again, the node does not stand for election, and neither acknowledges nor
 //! applies any later entry.
 //!
-//! *Lost data.* A node that starts from an empty data folder or an older copy may have forgotten entries and votes. It neither votes nor counts in
+//! *Lost data.* A node that starts from an empty data directory or an older copy may have forgotten entries and votes. It neither votes nor counts in
 //! quorums until the other voters have committed a new entry without it, and it holds that entry. A new cluster forms only if all initial members
 //! confirm that they are empty ([`bootstrap`]).
 //!
@@ -142,7 +142,7 @@ mod repair;
 
 mod behind;
 
-// What a node with an empty data folder does before it runs Raft.
+// What a node with an empty data directory does before it runs Raft.
 pub mod bootstrap;
 
 pub mod invariants;

@@ -34,7 +34,7 @@ pub(crate) struct Log {
     /// The part of `window_bytes` that committed entries use.
     committed_bytes: usize,
     /// Above this size the window drops entries that are persisted and applied.
-    window_bytes_max: usize,
+    max_window_bytes: usize,
     /// Up to this index, the disk holds the current version of every entry, except for damaged entries. Invariant: at most `last`.
     persisted: Index,
     /// The first entry that has not been part of a write. Invariant: at most one past `last`.
@@ -70,7 +70,7 @@ impl Log {
     ///
     /// # Panics
     /// If the stored state is inconsistent, which the log's recovery must prevent.
-    pub(crate) fn new(stored: Stored, window_bytes_max: usize) -> Log {
+    pub(crate) fn new(stored: Stored, max_window_bytes: usize) -> Log {
         let Stored { snapshot, base, term_starts, mut memberships, damaged, tail, last, .. } = stored;
         let behind = snapshot.as_ref().map_or(base.index, |snapshot| snapshot.last.index);
         assert!(damaged.iter().all(|id| id.index > behind && id.index <= last.index), "damage is in the log");
@@ -104,7 +104,7 @@ impl Log {
             window_bytes: tail.iter().map(Entry::window_bytes).sum(),
             window: tail.into(),
             committed_bytes: 0,
-            window_bytes_max,
+            max_window_bytes,
             persisted: last.index,
             unwritten: last.index.next(),
             writes: Writes::default(),
@@ -159,9 +159,9 @@ impl Log {
     /// Whether the in-memory window takes no more entries, because the disk or the state machine lags too far.
     ///
     /// Only committed entries count, because they are certain to be evicted later. Counting uncommitted entries could cause a deadlock: committing
-    /// them may need one more entry, such as a new leader's no-op. The leader limits them by `uncommitted_bytes_max`.
+    /// them may need one more entry, such as a new leader's no-op. The leader limits them by `max_uncommitted_bytes`.
     pub(crate) fn is_full(&self) -> bool {
-        self.committed_bytes >= self.window_bytes_max.saturating_mul(2)
+        self.committed_bytes >= self.max_window_bytes.saturating_mul(2)
     }
 
     /// Updates `committed_bytes` when the commit index advances from `before` to `commit`.
@@ -336,16 +336,16 @@ impl Log {
         self.writes.0.len()
     }
 
-    /// Assigns unwritten entries to write `number` and returns them. They are limited to about `bytes_max` bytes, but the first entry is always
+    /// Assigns unwritten entries to write `number` and returns them. They are limited to about `max_bytes` bytes, but the first entry is always
     /// included. `installs` says whether the write contains a snapshot.
     pub(crate) fn begin_write(
         &mut self,
         number: WriteNumber,
-        bytes_max: usize,
+        max_bytes: usize,
         installs: bool,
     ) -> Vec<Entry> {
         assert!(self.writes.0.back().is_none_or(|write| write.number < number), "write numbers only rise");
-        let unwritten = self.entries(self.unwritten, self.last.index, bytes_max);
+        let unwritten = self.entries(self.unwritten, self.last.index, max_bytes);
         let entries = unwritten.expect("entries that wait for a write are in memory");
         let through = entries.last().map_or(self.last.index, |entry| entry.id.index);
         self.unwritten = through.next();
@@ -399,13 +399,13 @@ impl Log {
     ///   because a follower may become the leader and then need to send them.
     pub(crate) fn evict(&mut self, applied: Index, replicated: Index) {
         let bound = applied.min(self.persisted);
-        while self.window_bytes > self.window_bytes_max && self.window_first() <= bound {
+        while self.window_bytes > self.max_window_bytes && self.window_first() <= bound {
             self.forget_first();
         }
         let bound = if planted::is(Bug::ReplicatedEvictedUnsynced) { replicated } else { bound };
         let bound = if planted::is(Bug::NeededEntriesEvicted) { bound } else { bound.min(replicated) };
         // Keep the entry at `bound` in memory: `claims.rs` needs its timestamp to validate the entry that follows it.
-        while self.window_bytes > self.window_bytes_max / REPLICATED_DIVISOR && self.window_first() < bound {
+        while self.window_bytes > self.max_window_bytes / REPLICATED_DIVISOR && self.window_first() < bound {
             self.forget_first();
         }
     }
@@ -417,9 +417,9 @@ impl Log {
         self.committed_bytes -= bytes;
     }
 
-    /// Entries from `from` up to `through`, at most `bytes_max` bytes but at least one entry if there is any. `None` if the entry at `from`
+    /// Entries from `from` up to `through`, at most `max_bytes` bytes but at least one entry if there is any. `None` if the entry at `from`
     /// is no longer in memory.
-    pub(crate) fn entries(&self, from: Index, through: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub(crate) fn entries(&self, from: Index, through: Index, max_bytes: usize) -> Option<Vec<Entry>> {
         if from < self.window_first() {
             return None;
         }
@@ -428,7 +428,7 @@ impl Log {
             return Some(Vec::new());
         }
         let range = self.window_position(from)..=self.window_position(through);
-        Some(Entry::up_to_bytes(self.window.range(range), bytes_max))
+        Some(Entry::up_to_bytes(self.window.range(range), max_bytes))
     }
 
     /// The position of the entry at `index` in `window`.
@@ -445,13 +445,13 @@ impl Entry {
         ENTRY_OVERHEAD_BYTES + self.payload.encoded_len()
     }
 
-    /// Clones the longest prefix of `entries` that fits into `bytes_max` bytes, but at least one entry if there is any.
-    pub(crate) fn up_to_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: usize) -> Vec<Entry> {
+    /// Clones the longest prefix of `entries` that fits into `max_bytes` bytes, but at least one entry if there is any.
+    pub(crate) fn up_to_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> Vec<Entry> {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let is_first = bytes == 0;
             bytes += entry.window_bytes();
-            is_first || bytes <= bytes_max
+            is_first || bytes <= max_bytes
         };
         entries.take_while(fits).cloned().collect()
     }

@@ -8,7 +8,7 @@
 //! correct clocks.
 //!
 //! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus
-//! [`Config::clock_skew_max_ms`](crate::config::Config::clock_skew_max_ms). There are three special cases:
+//! [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are three special cases:
 //!
 //! - The readings are old, for example because the leader's process was suspended. Then the upper limit grows: if the readings are one minute old,
 //!   the timestamp may be one minute ahead of the quorum time.
@@ -35,7 +35,7 @@ impl Raft {
     /// The timestamp of an entry that is created now, when this node's wall clock shows `own_ms`.
     pub(crate) fn log_time(&self, own_ms: u64) -> u64 {
         let leader = self.role.lead();
-        let (before, bound) = (self.log.last_timestamp_ms, self.config.clock_skew_max_ms);
+        let (before, bound) = (self.log.last_timestamp_ms, self.config.max_clock_skew_ms);
         let reached = leader.clocks.reached_ms;
         if planted::is(Bug::LeaderTrustsItsClock) {
             return own_ms.max(before);
@@ -108,7 +108,7 @@ impl Raft {
 
     /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the peer does not know the time.
     pub(crate) fn on_clock_shown(&mut self, from: NodeId, round: u64, wall_ms: u64) {
-        let (own_ms, bound) = (self.wall_ms, self.config.clock_skew_max_ms);
+        let (own_ms, bound) = (self.wall_ms, self.config.max_clock_skew_ms);
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         if peer.clock.is_some_and(|shown| shown.round >= round) {
@@ -151,11 +151,11 @@ impl Raft {
 
     /// Compares the wall clock of `node` with the quorum's time. Reports a `Fact::Clock` when the skew becomes too large, and when it recovers.
     fn judge_clock(&mut self, node: NodeId, wall_ms: u64) {
-        let bound = self.config.clock_skew_max_ms;
+        let bound = self.config.max_clock_skew_ms;
         let clocks = &mut self.role.lead_mut().clocks;
         let by_ms = difference(wall_ms, clocks.reached_ms);
         let was_off = clocks.off.remove(&node);
-        // Hysteresis: a wrong clock counts as correct again only when its skew falls to half of `clock_skew_max_ms`. Otherwise a clock near the limit
+        // Hysteresis: a wrong clock counts as correct again only when its skew falls to half of `max_clock_skew_ms`. Otherwise a clock near the limit
         // would be reported again and again.
         let limit = if was_off { bound / 2 } else { bound };
         let is_off = clocks.reached_ms > 0 && by_ms.unsigned_abs() > limit;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::entry::Membership;
 use crate::level::Level;
-use crate::types::{NODE_ID_MAX, NodeId};
+use crate::types::{MAX_NODE_ID, NodeId};
 
 /// A membership change that an operator can request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -49,7 +49,7 @@ pub enum ClusterRefusal {
     NotYet,
     /// An earlier change is not complete.
     UnderWay,
-    /// The new node id would be above [`NODE_ID_MAX`], or more than `ID_STEP_MAX` above the highest id used so far.
+    /// The new node id would be above [`MAX_NODE_ID`], or more than `MAX_ID_STEP` above the highest id used so far.
     IdInvalid,
     /// The new node id is not higher than all ids used so far.
     IdUsed {
@@ -65,13 +65,13 @@ pub enum ClusterRefusal {
         /// The member that already has the address.
         by: NodeId,
     },
-    /// The address is empty or longer than [`ADDRESS_BYTES_MAX`].
+    /// The address is empty or longer than [`MAX_ADDRESS_BYTES`].
     AddressInvalid,
     /// The node is not a member, or not a voter where a voter is needed.
     NotMember(NodeId),
     /// The node cannot be removed, because it is the last voter.
     LastVoter,
-    /// There would be more than [`MEMBERS_COUNT_MAX`] members.
+    /// There would be more than [`MAX_MEMBERS_COUNT`] members.
     TooMany,
     /// The voters after the change would have no quorum, because too many of them do not answer.
     NoQuorum {
@@ -83,7 +83,7 @@ pub enum ClusterRefusal {
         /// The feature level of the cluster.
         level: Level,
         /// The highest feature level that the new node understands.
-        level_max: Level,
+        max_level: Level,
     },
     /// The requested leader is not a voter.
     NotVoter(NodeId),
@@ -116,7 +116,7 @@ impl std::fmt::Display for ClusterRefusal {
             }
             ClusterRefusal::IdInvalid => write!(
                 f,
-                "node ids are numbers from 1 to {NODE_ID_MAX}, and a new one is at most {ID_STEP_MAX} above the last: leave the id out, and the \
+                "node ids are numbers from 1 to {MAX_NODE_ID}, and a new one is at most {MAX_ID_STEP} above the last: leave the id out, and the \
                  node gets the next one"
             ),
             ClusterRefusal::IdUsed { node, next } => write!(
@@ -132,7 +132,7 @@ impl std::fmt::Display for ClusterRefusal {
                 write!(f, "node {} has this address: use another address", by.get())
             }
             ClusterRefusal::AddressInvalid => {
-                write!(f, "an address is host:port of 1 to {ADDRESS_BYTES_MAX} bytes")
+                write!(f, "an address is host:port of 1 to {MAX_ADDRESS_BYTES} bytes")
             }
             ClusterRefusal::NotMember(node) => {
                 write!(f, "node {} is not a member (a node to be replaced must be a voter)", node.get())
@@ -140,15 +140,15 @@ impl std::fmt::Display for ClusterRefusal {
             ClusterRefusal::LastVoter => {
                 f.write_str("the last voter cannot be removed: add another voter first")
             }
-            ClusterRefusal::TooMany => write!(f, "a cluster has {MEMBERS_COUNT_MAX} members at most"),
+            ClusterRefusal::TooMany => write!(f, "a cluster has {MAX_MEMBERS_COUNT} members at most"),
             ClusterRefusal::NoQuorum { silent } => {
                 f.write_str("this change would leave no quorum, because these nodes do not answer:")?;
                 silent.iter().try_for_each(|node| write!(f, " {}", node.get()))?;
                 f.write_str("; bring them back or remove them first")
             }
-            ClusterRefusal::LevelTooLow { level, level_max } => write!(
+            ClusterRefusal::LevelTooLow { level, max_level } => write!(
                 f,
-                "the cluster is at feature level {level}, but the joining node supports at most {level_max}"
+                "the cluster is at feature level {level}, but the joining node supports at most {max_level}"
             ),
             ClusterRefusal::NotVoter(node) => {
                 write!(f, "node {} is not a voter, and only a voter can lead", node.get())
@@ -217,17 +217,17 @@ impl Membership {
         promote: bool,
         replaces: Option<NodeId>,
     ) -> Result<Option<Membership>, ClusterRefusal> {
-        // A new node id must be higher than all earlier ids, but by at most `ID_STEP_MAX`. Otherwise one mistyped, huge id could use up all remaining ids.
+        // A new node id must be higher than all earlier ids, but by at most `MAX_ID_STEP`. Otherwise one mistyped, huge id could use up all remaining ids.
         let Some(lowest) = NodeId::checked(self.id_last() + 1) else { return Err(ClusterRefusal::IdInvalid) };
         let node = node.unwrap_or(lowest);
-        if node.get() > self.id_last().saturating_add(ID_STEP_MAX) {
+        if node.get() > self.id_last().saturating_add(MAX_ID_STEP) {
             return Err(ClusterRefusal::IdInvalid);
         }
-        if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
+        if address.is_empty() || address.len() > MAX_ADDRESS_BYTES {
             return Err(ClusterRefusal::AddressInvalid);
         }
         if self.members().contains(&node) {
-            // A node that joins with an empty folder assumes that it has lost data, so even a voter may repeat its request.
+            // A node that joins with an empty directory assumes that it has lost data, so even a voter may repeat its request.
             let is_repeated = self.addresses.get(&node).is_some_and(|known| known == address);
             return if is_repeated { Ok(None) } else { Err(ClusterRefusal::AlreadyMember(node)) };
         }
@@ -240,7 +240,7 @@ impl Membership {
         if let Some(replaced) = replaces.filter(|replaced| !self.voters.contains(replaced)) {
             return Err(ClusterRefusal::NotMember(replaced));
         }
-        if self.members().len() >= MEMBERS_COUNT_MAX {
+        if self.members().len() >= MAX_MEMBERS_COUNT {
             return Err(ClusterRefusal::TooMany);
         }
         let mut next = self.clone();
@@ -315,7 +315,7 @@ impl Membership {
     #[must_use]
     pub fn with_addresses(mut self, known: &BTreeMap<NodeId, String>) -> Membership {
         for node in self.members() {
-            if let Some(address) = known.get(&node).filter(|address| address.len() <= ADDRESS_BYTES_MAX) {
+            if let Some(address) = known.get(&node).filter(|address| address.len() <= MAX_ADDRESS_BYTES) {
                 self.addresses.entry(node).or_insert_with(|| address.clone());
             }
         }
@@ -347,8 +347,8 @@ impl Membership {
 }
 
 /// The maximum difference between the id of a new node and the highest node id used so far.
-pub const ID_STEP_MAX: u64 = 1 << 32;
+pub const MAX_ID_STEP: u64 = 1 << 32;
 /// The longest address of a node, in bytes.
-pub const ADDRESS_BYTES_MAX: usize = 255;
+pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The maximum number of members after a change. Each heartbeat and each entry is sent to all of them.
-pub const MEMBERS_COUNT_MAX: usize = 31;
+pub const MAX_MEMBERS_COUNT: usize = 31;

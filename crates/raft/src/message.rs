@@ -52,7 +52,7 @@ impl Default for Standing {
     /// A healthy node with the default priority.
     fn default() -> Standing {
         Standing {
-            priority: crate::config::PRIORITY_MAX,
+            priority: crate::config::MAX_PRIORITY,
             disk_ticks: 0,
             rests: false,
             full: false,

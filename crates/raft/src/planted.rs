@@ -151,7 +151,7 @@ pub enum Bug {
     DamagedNodeCampaigns,
     /// Planted bug: a damaged entry is replaced by a peer's entry at that index, even of another term.
     RepairedByIndexAlone,
-    /// Planted bug: a node that has just started votes before its peers had time to tell it that its data folder is an older copy.
+    /// Planted bug: a node that has just started votes before its peers had time to tell it that its data directory is an older copy.
     VotesBeforeGreeting,
     /// Planted bug: a follower does not notice that it lacks an entry that it has acknowledged.
     LossNotNoticed,

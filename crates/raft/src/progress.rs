@@ -232,8 +232,8 @@ impl Progress {
             Sending::Probe { asked, .. } => !asked,
             Sending::Replicate { inflight, inflight_bytes } => {
                 let has_bytes =
-                    *inflight_bytes < config.inflight_bytes_max || planted::is(Bug::InflightBytesUnbounded);
-                inflight.len() < config.inflight_appends_max && has_bytes
+                    *inflight_bytes < config.max_inflight_bytes || planted::is(Bug::InflightBytesUnbounded);
+                inflight.len() < config.max_inflight_appends && has_bytes
             }
             Sending::Snapshot { offered } => !offered,
         }

@@ -118,7 +118,7 @@ impl Raft {
             rng: Rng::new(config.seed),
             hard_state,
             hard_state_is_new,
-            log: Log::new(stored, config.window_bytes_max),
+            log: Log::new(stored, config.max_window_bytes),
             snapshot,
             install: None,
             commit,
@@ -243,9 +243,9 @@ impl Raft {
             repaired = self.log.damage.begin_write(number);
             self.installing = install.clone().map(|meta| (number, meta)).or(self.installing.take());
             // A retry on a full disk is kept small: its entries are limited like those of one append message.
-            let bytes_max = if self.is_paused() { self.config.append_bytes_max } else { usize::MAX };
+            let max_bytes = if self.is_paused() { self.config.max_append_bytes } else { usize::MAX };
             let carries_more = install.is_some() || !repaired.is_empty();
-            entries = self.log.begin_write(number, bytes_max, carries_more);
+            entries = self.log.begin_write(number, max_bytes, carries_more);
             if carries_more || !entries.is_empty() || hard_state.is_some() {
                 self.on_trial(number);
             }
@@ -509,10 +509,10 @@ impl Raft {
         due.into_iter().flatten().fold(left, u64::min).max(1)
     }
 
-    /// Entries from `from` up to `through`, at most `bytes_max` bytes, but at least one entry if there is any. `None` if the entry at
+    /// Entries from `from` up to `through`, at most `max_bytes` bytes, but at least one entry if there is any. `None` if the entry at
     /// `from` is no longer in memory: then the caller reads it from the log.
-    pub fn entries(&self, from: Index, through: Index, bytes_max: usize) -> Option<Vec<Entry>> {
-        self.log.entries(from, through, bytes_max)
+    pub fn entries(&self, from: Index, through: Index, max_bytes: usize) -> Option<Vec<Entry>> {
+        self.log.entries(from, through, max_bytes)
     }
 
     /// The id of this node.

@@ -89,7 +89,7 @@ pub enum Input {
         /// The peer whose messages were dropped.
         peer: NodeId,
     },
-    /// A peer has accepted a connection from this node. So that peer has seen no sign that this node runs on an older copy of its data folder.
+    /// A peer has accepted a connection from this node. So that peer has seen no sign that this node runs on an older copy of its data directory.
     Accepted {
         /// The peer that accepted the connection.
         by: NodeId,
@@ -100,8 +100,8 @@ pub enum Input {
         /// The peer that refused the connection.
         peer: NodeId,
     },
-    /// A peer has refused this node's connection, because this node's data folder is an older copy: the peer remembers a later start of this node
-    /// than the folder records.
+    /// A peer has refused this node's connection, because this node's data directory is an older copy: the peer remembers a later start of this node
+    /// than the directory records.
     OlderCopy,
     /// Campaign at once, without regard to the timers (tests and operators).
     Campaign,
@@ -233,10 +233,10 @@ pub struct Fetch {
     pub purpose: FetchFor,
     /// The index of the first entry to read.
     pub from: Index,
-    /// The index of the last entry to read, unless `bytes_max` is reached earlier.
+    /// The index of the last entry to read, unless `max_bytes` is reached earlier.
     pub through: Index,
     /// The most bytes to read; at least one entry is read.
-    pub bytes_max: usize,
+    pub max_bytes: usize,
 }
 
 /// Why a peer needs entries from the log.
@@ -263,7 +263,7 @@ pub enum Refusal {
     DiskFull,
     /// The leader has reached a limit: too many bytes wait to be committed or applied, or too many reads wait.
     Overloaded,
-    /// The command is larger than `Config::command_bytes_max`.
+    /// The command is larger than `Config::max_command_bytes`.
     TooLarge,
 }
 
@@ -401,7 +401,7 @@ pub enum Fact {
     /// All damage is repaired: the replacements are on the disk, or a snapshot that covers the damage is being written. If the power fails
     /// before that write is durable, the next start finds the damage again and reports it.
     Whole,
-    /// This node holds less than it acknowledged, because its data folder is an older copy. It neither votes nor counts until it has caught
+    /// This node holds less than it acknowledged, because its data directory is an older copy. It neither votes nor counts until it has caught
     /// up.
     Behind {
         /// The last entry that the node still holds.
@@ -419,7 +419,7 @@ pub enum Fact {
         /// The member's clock skew in milliseconds: positive if its clock is ahead, negative if it is behind. The reference is the latest time that
         /// the clocks of a quorum have all reached.
         by_ms: i64,
-        /// Whether the clock skew exceeds `Config::clock_skew_max_ms`.
+        /// Whether the clock skew exceeds `Config::max_clock_skew_ms`.
         is_off: bool,
     },
     /// A message was dropped because no correct peer sends it.

@@ -33,7 +33,7 @@ impl Raft {
     /// If this node's log is damaged, records `from` as a peer to ask for repairs. The node cannot rely on its list of members alone, because the log
     /// entry with that list may be damaged too.
     pub(crate) fn hear_for_repair(&mut self, from: NodeId) {
-        if !self.log.damage.is_none() && self.repair.heard.len() < HEARD_LEN_MAX {
+        if !self.log.damage.is_none() && self.repair.heard.len() < MAX_HEARD_LEN {
             self.repair.heard.insert(from);
         }
     }
@@ -72,7 +72,7 @@ impl Raft {
         self.repair.progressed = false;
         self.repair.pause_ticks = self.repair.pause_ticks.saturating_mul(2).clamp(
             self.repair_answer_ticks(),
-            self.config.election_timeout_ticks.saturating_mul(REPAIR_PAUSE_TIMEOUTS_MAX),
+            self.config.election_timeout_ticks.saturating_mul(MAX_REPAIR_PAUSE_TIMEOUTS),
         );
         self.ask_next();
     }
@@ -92,8 +92,8 @@ impl Raft {
     /// The ids of the missing entries to ask for in the next repair request.
     fn wanted(&self) -> Vec<EntryId> {
         let from_cursor = self.log.damage.missing().filter(|id| id.index >= self.repair.cursor);
-        let wanted: Vec<EntryId> = from_cursor.take(REPAIR_IDS_MAX).collect();
-        if wanted.is_empty() { self.log.damage.missing().take(REPAIR_IDS_MAX).collect() } else { wanted }
+        let wanted: Vec<EntryId> = from_cursor.take(MAX_REPAIR_IDS).collect();
+        if wanted.is_empty() { self.log.damage.missing().take(MAX_REPAIR_IDS).collect() } else { wanted }
     }
 
     fn ask(&mut self, peer: NodeId) {
@@ -108,13 +108,13 @@ impl Raft {
             self.learn_from_lost_state(from, behind);
         }
         let held: Vec<EntryId> =
-            wanted.iter().copied().take(REPAIR_IDS_MAX).filter(|id| self.holds(*id)).collect();
+            wanted.iter().copied().take(MAX_REPAIR_IDS).filter(|id| self.holds(*id)).collect();
         let Some(first) = held.first() else {
             return self.offer_state(from, wanted, behind);
         };
         if first.index >= self.log.window_first() {
             let in_memory = held.iter().filter_map(|id| self.log.entry(id.index));
-            let entries = Entry::up_to_bytes(in_memory, self.config.append_bytes_max);
+            let entries = Entry::up_to_bytes(in_memory, self.config.max_append_bytes);
             return self.send(from, Message::RepairResponse { entries, snapshot: EntryId::ZERO });
         }
         let consecutive =
@@ -257,8 +257,8 @@ impl Raft {
 }
 
 /// The maximum number of entry ids in one repair request.
-pub(crate) const REPAIR_IDS_MAX: usize = 256;
+pub(crate) const MAX_REPAIR_IDS: usize = 256;
 /// A node with damaged data remembers the peers that send it messages, to ask them for repairs. This is the maximum number of such peers.
-const HEARD_LEN_MAX: usize = 32;
+const MAX_HEARD_LEN: usize = 32;
 /// The longest pause between two unsuccessful repair rounds, in election timeouts.
-const REPAIR_PAUSE_TIMEOUTS_MAX: u64 = 8;
+const MAX_REPAIR_PAUSE_TIMEOUTS: u64 = 8;

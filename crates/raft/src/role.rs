@@ -200,11 +200,11 @@ impl Lease {
         while self.rounds.front().is_some_and(|(_, sent_us)| sent_us.saturating_add(promise_us) < now_us) {
             self.rounds.pop_front();
         }
-        let apart_us = promise_us / ROUNDS_NOTED_MAX;
+        let apart_us = promise_us / MAX_ROUNDS_NOTED;
         if self.rounds.back().is_none_or(|(_, sent_us)| sent_us.saturating_add(apart_us) < now_us) {
             self.rounds.push_back((round, now_us));
         }
-        assert!(self.rounds.len() as u64 <= ROUNDS_NOTED_MAX + 1, "the number of noted rounds is bounded");
+        assert!(self.rounds.len() as u64 <= MAX_ROUNDS_NOTED + 1, "the number of noted rounds is bounded");
     }
 
     /// A lower bound for the send time of heartbeat `round`, in microseconds, if one is known.
@@ -214,4 +214,4 @@ impl Lease {
 }
 
 /// The limit on how many heartbeat send times the leader records during the length of one lease promise.
-const ROUNDS_NOTED_MAX: u64 = 32;
+const MAX_ROUNDS_NOTED: u64 = 32;

@@ -1,5 +1,5 @@
 //! Seals: keyed hashes that a node gives to its peers. When a peer later returns a value with its seal, the node can verify that it issued that value
-//! itself. The key stays in the data folder, so a node that runs on an older copy of the folder still recognises its seals, and a hostile peer cannot
+//! itself. The key stays in the data directory, so a node that runs on an older copy of the directory still recognises its seals, and a hostile peer cannot
 //! forge them.
 
 use std::hash::Hasher;

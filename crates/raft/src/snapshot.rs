@@ -53,25 +53,25 @@ pub struct LevelTooNew {
     /// The feature level of the cluster.
     pub level: Level,
     /// The highest feature level that this binary supports.
-    pub level_max: Level,
+    pub max_level: Level,
 }
 
 impl LevelTooNew {
-    /// Checks that a binary supports `level`, the feature level of a cluster or a snapshot. `level_max` is the highest feature level that the binary supports.
+    /// Checks that a binary supports `level`, the feature level of a cluster or a snapshot. `max_level` is the highest feature level that the binary supports.
     ///
     /// # Errors
     /// If the binary does not support `level`.
-    pub fn check(level: Level, level_max: Level) -> Result<(), LevelTooNew> {
-        if level_max.includes(level) { Ok(()) } else { Err(LevelTooNew { level, level_max }) }
+    pub fn check(level: Level, max_level: Level) -> Result<(), LevelTooNew> {
+        if max_level.includes(level) { Ok(()) } else { Err(LevelTooNew { level, max_level }) }
     }
 }
 
 impl std::fmt::Display for LevelTooNew {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let LevelTooNew { level, level_max } = self;
+        let LevelTooNew { level, max_level } = self;
         write!(
             f,
-            "the cluster is at feature level {level}, and this binary understands {level_max} at most: start a newer binary; nothing is \
+            "the cluster is at feature level {level}, and this binary understands {max_level} at most: start a newer binary; nothing is \
              wrong with the disk"
         )
     }

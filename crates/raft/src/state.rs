@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::message::Envelope;
 use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
-/// A period in which this node does not vote (`behind.rs`). After a start, it gives the peers time to report that this node's data folder is an older
+/// A period in which this node does not vote (`behind.rs`). After a start, it gives the peers time to report that this node's data directory is an older
 /// copy. After a data loss is noticed, it lasts a whole election timeout: the node may be following an outdated leader, and needs time to hear from a
 /// newer one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -163,7 +163,7 @@ impl Backoff {
     /// Begins a backoff period. If the previous period ended recently, the new period is twice as long, up to a maximum.
     pub(crate) fn begin(&mut self, timeout: u64) {
         let [min, max] =
-            [BACKOFF_TIMEOUTS_MIN, BACKOFF_TIMEOUTS_MAX].map(|count| timeout.saturating_mul(count));
+            [MIN_BACKOFF_TIMEOUTS, MAX_BACKOFF_TIMEOUTS].map(|count| timeout.saturating_mul(count));
         let soon = self.over_ticks < self.len_ticks.saturating_mul(2);
         self.len_ticks = if soon { self.len_ticks.saturating_mul(2).clamp(min, max) } else { min };
         self.left_ticks = self.len_ticks;
@@ -187,8 +187,8 @@ impl Backoff {
 }
 
 /// The minimum and the maximum length of a backoff period, in election timeouts.
-const BACKOFF_TIMEOUTS_MIN: u64 = 8;
-const BACKOFF_TIMEOUTS_MAX: u64 = 64;
+const MIN_BACKOFF_TIMEOUTS: u64 = 8;
+const MAX_BACKOFF_TIMEOUTS: u64 = 64;
 
 #[cfg(test)]
 mod tests {

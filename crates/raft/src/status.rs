@@ -66,7 +66,7 @@ pub struct Status {
     pub damaged_len: u64,
     /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing until a peer has sent a snapshot.
     pub state_lost: bool,
-    /// Whether the node's data folder is an older copy. Such a node does not count in quorums. It does not vote, except for the other voter in a
+    /// Whether the node's data directory is an older copy. Such a node does not count in quorums. It does not vote, except for the other voter in a
     /// cluster of two voters. This flag stays true until the node has caught up and has cleared the flag on disk.
     pub behind: bool,
     /// The leader's view of each peer, ordered by id. Empty unless this node leads.

@@ -32,7 +32,7 @@ pub struct Stored {
     /// acknowledged them. They are never in `tail` and never read back until they have been repaired ([`crate::ready::Write::repaired`]). Invariant:
     /// all of them come after `base`, and after the entries that the snapshot covers.
     pub damaged: Vec<EntryId>,
-    /// The newest consecutive entries that fit into `Config::window_bytes_max`, and at least the last one. All of them come after the last
+    /// The newest consecutive entries that fit into `Config::max_window_bytes`, and at least the last one. All of them come after the last
     /// damaged entry. Invariant: ends with `last`; empty if `last` is damaged.
     pub tail: Vec<Entry>,
     /// The last entry of the log, damaged or not; `base` if the log is empty.

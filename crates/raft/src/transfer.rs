@@ -139,7 +139,7 @@ impl Raft {
         let timeout = self.config.election_timeout_ticks;
         // Normally the leader serves clients while it waits for a successor that can take over. A leader with a full disk cannot accept proposals, so
         // it does not wait.
-        let patience = if self.is_paused() { 0 } else { timeout.saturating_mul(SUCCESSOR_TIMEOUTS_MAX) };
+        let patience = if self.is_paused() { 0 } else { timeout.saturating_mul(MAX_SUCCESSOR_TIMEOUTS) };
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         let ticks = if transfer.has_begun { &mut transfer.elapsed_ticks } else { &mut transfer.waited_ticks };
@@ -182,4 +182,4 @@ impl Raft {
 
 /// For how many election timeouts a leader waits for a successor to become ready. One is not enough: with leases, a restarted successor may not vote
 /// for one election timeout, and only then reports that it is ready.
-const SUCCESSOR_TIMEOUTS_MAX: u64 = 2;
+const MAX_SUCCESSOR_TIMEOUTS: u64 = 2;

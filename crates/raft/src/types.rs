@@ -6,10 +6,10 @@ use std::hash::{Hash, Hasher};
 use crate::planted::{self, Bug};
 
 /// The highest term, index or round allowed in a log or a message. Real values are far lower, and adding two values cannot overflow.
-pub const NUMBER_MAX: u64 = 1 << 62;
+pub const MAX_NUMBER: u64 = 1 << 62;
 
 /// The highest valid node id. Ids only rise, so no node can be added after this id is used.
-pub const NODE_ID_MAX: u64 = 1 << 53;
+pub const MAX_NODE_ID: u64 = 1 << 53;
 
 /// A node of the cluster. The cluster gives each id once and never reuses it. Zero is not an id.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,15 +19,15 @@ impl NodeId {
     /// The id with this number.
     ///
     /// # Panics
-    /// If `number` is zero or above [`NODE_ID_MAX`]. Numbers from the wire, from the disk or from a user go through [`NodeId::checked`].
+    /// If `number` is zero or above [`MAX_NODE_ID`]. Numbers from the wire, from the disk or from a user go through [`NodeId::checked`].
     pub const fn new(number: u64) -> NodeId {
-        assert!(number != 0 && number <= NODE_ID_MAX, "a node id is between 1 and NODE_ID_MAX");
+        assert!(number != 0 && number <= MAX_NODE_ID, "a node id is between 1 and MAX_NODE_ID");
         NodeId(number)
     }
 
-    /// The node id with this number; `None` if the number is 0 or above `NODE_ID_MAX`. Use it for numbers from the network, the disk or a user.
+    /// The node id with this number; `None` if the number is 0 or above `MAX_NODE_ID`. Use it for numbers from the network, the disk or a user.
     pub const fn checked(number: u64) -> Option<NodeId> {
-        if number == 0 || number > NODE_ID_MAX { None } else { Some(NodeId(number)) }
+        if number == 0 || number > MAX_NODE_ID { None } else { Some(NodeId(number)) }
     }
 
     /// The node id as an integer.
@@ -117,11 +117,11 @@ pub struct ClusterId(pub [u8; 16]);
 pub struct GroupId(pub u32);
 
 /// Identifies one start of a node's process. Each start has a higher `number` than the one before, and peers remember the newest id. If a node
-/// presents a lower `number`, or the same `number` with another `value`, it runs on an older copy of its data folder, or two processes run on copies
-/// of that folder.
+/// presents a lower `number`, or the same `number` with another `value`, it runs on an older copy of its data directory, or two processes run on copies
+/// of that directory.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StartId {
-    /// How many times the node has started on this data folder. Starts that no peer has seen are not counted.
+    /// How many times the node has started on this data directory. Starts that no peer has seen are not counted.
     pub number: u64,
     /// A value that lets the node verify that it created this start id. The upper 32 bits are random. The lower 32 bits are a keyed hash
     /// ([`seal`](crate::seal::seal)) of the random bits and `number`.
@@ -129,14 +129,14 @@ pub struct StartId {
 }
 
 impl StartId {
-    /// Creates the id for a node's start with the counter `number`, authenticated with the secret `key` of the data folder. `random` distinguishes
+    /// Creates the id for a node's start with the counter `number`, authenticated with the secret `key` of the data directory. `random` distinguishes
     /// starts with equal numbers.
     pub fn new(key: u128, number: u64, random: u64) -> StartId {
         let random = random >> 32;
         StartId { number, value: random << 32 | crate::seal::seal(key, [number, random]) >> 32 }
     }
 
-    /// Whether this start id was created with the secret `key` of a node's data folder. A peer cannot forge such an id.
+    /// Whether this start id was created with the secret `key` of a node's data directory. A peer cannot forge such an id.
     pub fn is_of(self, key: u128) -> bool {
         self == StartId::new(key, self.number, self.value)
     }

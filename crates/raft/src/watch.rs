@@ -13,7 +13,7 @@
 //! The first three reasons are faults. A fault must last for several election timeouts, so that a short disturbance does not change the leader. After
 //! a fault, the old leader avoids elections for a while ([`crate::fitness`]).
 
-use crate::config::PRIORITY_MAX;
+use crate::config::MAX_PRIORITY;
 use crate::message::Standing;
 use crate::planted::{self, Bug};
 use crate::progress::Progress;
@@ -102,7 +102,7 @@ impl Raft {
         let is_stable = own == 0 || leader.watch.led_ticks >= stable_ticks;
         let membership = self.newest_membership();
         let changes = membership.is_none_or(|(index, members)| index > self.commit || members.is_joint());
-        if own == PRIORITY_MAX || self.fitness.handover.lasts() || !is_stable || changes {
+        if own == MAX_PRIORITY || self.fitness.handover.lasts() || !is_stable || changes {
             return None;
         }
         let slow_ticks = self.config.slow_disk_ticks().max(2 * self.own_disk_ticks());

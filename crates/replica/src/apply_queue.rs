@@ -9,7 +9,7 @@ use crate::config::ReplicaConfig;
 /// Tracks the progress of the applier. `through` is the last log index that may be applied, `handed` the last one given to the applier, and `applied`
 /// the last one finished: `applied <= handed <= through`.
 ///
-/// Invariant: batches of entries never overlap, and leave a gap only where a snapshot replaces entries. At most `apply_inflight_max` batches of
+/// Invariant: batches of entries never overlap, and leave a gap only where a snapshot replaces entries. At most `max_apply_inflight` batches of
 /// entries are in flight; the restore of a snapshot may come on top of these.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
@@ -70,11 +70,11 @@ impl ApplyQueue {
         if self.fetching
             || self.installing.is_some()
             || self.handed == self.through
-            || self.inflight.len() >= config.apply_inflight_max
+            || self.inflight.len() >= config.max_apply_inflight
         {
             return None;
         }
-        Some((self.handed.next(), self.through.min(self.handed.plus(config.apply_batch_len_max))))
+        Some((self.handed.next(), self.through.min(self.handed.plus(config.max_apply_batch_len))))
     }
 
     /// The next batch must be read back from the log.

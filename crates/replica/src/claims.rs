@@ -34,7 +34,7 @@ impl Replica {
             | PeerMessage::StatusRequest { .. }
             | PeerMessage::StatusReply { .. }
             | PeerMessage::SnapshotAsk { .. }
-            | PeerMessage::SnapshotPiece { .. }
+            | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::SnapshotFetching { .. }
             | PeerMessage::Introduction { .. }

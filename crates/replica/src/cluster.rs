@@ -21,7 +21,7 @@ pub enum ClusterRequest {
         /// The membership change that adds the node, as a voter or as a learner.
         change: Change,
         /// The highest feature level that the node understands.
-        level_max: Level,
+        max_level: Level,
     },
 }
 

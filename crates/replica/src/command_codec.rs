@@ -17,7 +17,7 @@ use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use crate::state_machine::DecodeError;
 
 impl CommandEnvelope {
-    /// Checks the limits of all fields but the body. The limit for the body is `ReplicaConfig::command_bytes_max`.
+    /// Checks the limits of all fields but the body. The limit for the body is `ReplicaConfig::max_command_bytes`.
     ///
     /// # Errors
     /// If a field is longer than its limit, or a request key is empty. Such a command is never sent or logged.
@@ -28,13 +28,13 @@ impl CommandEnvelope {
             return Err(DecodeError::new("an empty request key"));
         }
         let fields = [
-            ("request key", key.unwrap_or(0), KEY_BYTES_MAX),
-            ("actor", len(&self.actor), ACTOR_BYTES_MAX),
-            ("trace context with its baggage", len(&self.trace) + len(&self.baggage), TRACE_BYTES_MAX),
+            ("request key", key.unwrap_or(0), MAX_KEY_BYTES),
+            ("actor", len(&self.actor), MAX_ACTOR_BYTES),
+            ("trace context with its baggage", len(&self.trace) + len(&self.baggage), MAX_TRACE_BYTES),
         ];
-        match fields.iter().find(|(_, bytes, bytes_max)| bytes > bytes_max) {
-            Some((what, bytes, bytes_max)) => {
-                Err(DecodeError::new(format!("the {what} has {bytes} bytes, the limit is {bytes_max}")))
+        match fields.iter().find(|(_, bytes, max_bytes)| bytes > max_bytes) {
+            Some((what, bytes, max_bytes)) => {
+                Err(DecodeError::new(format!("the {what} has {bytes} bytes, the limit is {max_bytes}")))
             }
             None => Ok(()),
         }
@@ -53,7 +53,7 @@ impl CommandEnvelope {
         self.check()?;
         let texts = [&self.actor, &self.trace, &self.baggage].into_iter().flatten();
         let text_bytes = texts.map(String::len).sum::<usize>();
-        out.reserve(FIXED_BYTES_MAX + text_bytes + self.body.len());
+        out.reserve(MAX_FIXED_BYTES + text_bytes + self.body.len());
         out.put_u8(VERSION);
         out.put_u8(self.kind as u8);
         match &self.request_id {
@@ -184,12 +184,12 @@ const TAG_BAGGAGE: u8 = 7;
 const TAG_PRINCIPAL: u8 = 8;
 const SESSION_BYTES: usize = 32;
 /// The longest request key, in bytes.
-pub const KEY_BYTES_MAX: usize = 64;
+pub const MAX_KEY_BYTES: usize = 64;
 /// The maximum length of the envelope's `actor` field (the name of the proposal's sender), in bytes.
-pub const ACTOR_BYTES_MAX: usize = 256;
+pub const MAX_ACTOR_BYTES: usize = 256;
 /// The longest trace context with its baggage, in bytes.
-pub const TRACE_BYTES_MAX: usize = 1024;
+pub const MAX_TRACE_BYTES: usize = 1024;
 /// The most bytes that an envelope adds to its body.
-pub const ENVELOPE_BYTES_MAX: usize = FIXED_BYTES_MAX + ACTOR_BYTES_MAX + TRACE_BYTES_MAX;
+pub const MAX_ENVELOPE_BYTES: usize = MAX_FIXED_BYTES + MAX_ACTOR_BYTES + MAX_TRACE_BYTES;
 /// The most bytes that an envelope adds to its body, not counting the texts of actor, trace context and baggage.
-const FIXED_BYTES_MAX: usize = 2 + 8 * 3 + 2 * 8 + SESSION_BYTES + KEY_BYTES_MAX + 1;
+const MAX_FIXED_BYTES: usize = 2 + 8 * 3 + 2 * 8 + SESSION_BYTES + MAX_KEY_BYTES + 1;

@@ -25,10 +25,10 @@ pub const STATE_MARK_EVERY: u64 = 64;
 
 /// A node ignores a peer's state hash if its log index is too far from the index of the node's own newest hash. This is the maximum distance, in
 /// units of `STATE_MARK_EVERY` entries.
-const AHEAD_LEN_MAX: u64 = 512;
-/// The maximum number of log indices for which state hashes are kept. It allows for `AHEAD_LEN_MAX` hashes older than this node's newest hash, and
+const MAX_AHEAD_LEN: u64 = 512;
+/// The maximum number of log indices for which state hashes are kept. It allows for `MAX_AHEAD_LEN` hashes older than this node's newest hash, and
 /// the same number of newer hashes.
-const STATE_MARKS_LEN_MAX: usize = 1_024;
+const MAX_STATE_MARKS_LEN: usize = 1_024;
 
 /// The state of this node differs from that of other nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,14 +91,14 @@ impl Divergence {
             assert!(marks.is_sorted_by_key(|mark| mark.index), "entries are applied in order");
             self.own_last = marks.last().map_or(self.own_last, |mark| mark.index);
             self.untold.extend(&marks);
-            let excess = self.untold.len().saturating_sub(STATE_MARKS_LEN_MAX);
+            let excess = self.untold.len().saturating_sub(MAX_STATE_MARKS_LEN);
             self.untold.drain(..excess);
         } else if !membership.members().contains(&from) {
             return None;
         }
         // Ignore a state hash if its log index is far from the index of this node's newest hash. `self.marks` has a size limit, so such hashes could
         // evict hashes that were not compared yet.
-        let reach = AHEAD_LEN_MAX * STATE_MARK_EVERY;
+        let reach = MAX_AHEAD_LEN * STATE_MARK_EVERY;
         let near = self.own_last.0.saturating_sub(reach)..=self.own_last.0.saturating_add(reach);
         let mut found: Option<Difference> = None;
         for StateMark { index, hash } in marks.into_iter().filter(|mark| near.contains(&mark.index.0)) {
@@ -119,7 +119,7 @@ impl Divergence {
                 self.told_through = self.told_through.max(index);
             }
         }
-        while self.marks.len() > STATE_MARKS_LEN_MAX {
+        while self.marks.len() > MAX_STATE_MARKS_LEN {
             self.marks.pop_first();
         }
         found
@@ -130,7 +130,7 @@ impl Divergence {
 /// `STATE_MARK_EVERY`.
 pub(crate) fn is_sound(marks: &[StateMark]) -> bool {
     let has_mark = |mark: &StateMark| mark.index.0.is_multiple_of(STATE_MARK_EVERY);
-    marks.len() <= STATE_MARKS_LEN_MAX
+    marks.len() <= MAX_STATE_MARKS_LEN
         && marks.iter().all(has_mark)
         && marks.windows(2).all(|pair| pair[0].index < pair[1].index)
 }

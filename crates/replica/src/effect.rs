@@ -47,7 +47,7 @@ pub enum Effect {
         /// The index of the last entry to read. The runtime may return fewer entries.
         through: Index,
         /// The most bytes of entries to read. At least one entry is read.
-        bytes_max: usize,
+        max_bytes: usize,
     },
     /// Take a snapshot of the state machine after all earlier batches are applied. Write the snapshot to disk while further entries are applied. When
     /// the snapshot is durable, pass `Input::SnapshotTaken` to the replica. After an error, pass `Input::SnapshotFailed` instead.
@@ -68,24 +68,24 @@ pub enum Effect {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// Read a piece of a snapshot for a peer, without blocking the runtime. Then feed `Input::PieceRead`.
-    ReadPiece {
-        /// The peer that requested this piece of the snapshot file.
+    /// Read a chunk of a snapshot for a peer, without blocking the runtime. Then feed `Input::ChunkRead`.
+    ReadChunk {
+        /// The peer that requested this chunk of the snapshot file.
         to: NodeId,
         /// The last entry of the snapshot.
         last: EntryId,
-        /// The position of the piece within the snapshot, counted from 0.
-        piece: u64,
+        /// The position of the chunk within the snapshot, counted from 0.
+        chunk: u64,
     },
-    /// Store a piece of the snapshot that this node fetches. Piece 0 starts a new file. Then feed `Input::PieceStored`, `Input::PieceNoRoom` or
-    /// `Input::PieceRefused`.
-    StorePiece {
-        /// The position of the piece within the snapshot, counted from 0.
-        piece: u64,
-        /// The content of the snapshot piece.
+    /// Store a chunk of the snapshot that this node fetches. Chunk 0 starts a new file. Then feed `Input::ChunkStored`, `Input::ChunkNoRoom` or
+    /// `Input::ChunkRefused`.
+    StoreChunk {
+        /// The position of the chunk within the snapshot, counted from 0.
+        chunk: u64,
+        /// The content of the snapshot chunk.
         bytes: Bytes,
     },
-    /// Delete the stored pieces of the snapshot that this node fetched. It is not needed any more.
+    /// Delete the stored chunks of the snapshot that this node fetched. It is not needed any more.
     DiscardSnapshot,
     /// A proposal of a local caller is refused, or the leader has answered it.
     Answer {
@@ -106,13 +106,13 @@ pub enum Effect {
     Diverged(Difference),
     /// From now on, send a start number greater than the field `known` in handshakes. The start number counts this node's starts.
     ///
-    /// A peer has refused this node's start number as too low, because the node runs on an older copy of its data folder. The node may rejoin now,
+    /// A peer has refused this node's start number as too low, because the node runs on an older copy of its data directory. The node may rejoin now,
     /// because it has durably recorded that it may lack entries.
     StartAbove {
         /// The highest start number of this node that the refusing peer has seen.
         known: u64,
     },
-    /// Another process has started on a copy of the data folder, and the peers accept only that process. The node must stop at once with an
+    /// Another process has started on a copy of the data directory, and the peers accept only that process. The node must stop at once with an
     /// error.
     Superseded {
         /// The peer that accepted this process before and refuses it now.

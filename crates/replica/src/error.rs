@@ -32,12 +32,12 @@ pub enum ProposeError {
     #[error("this node was removed from the cluster: the proposal was not accepted")]
     Removed,
     /// The command is above the size limit.
-    #[error("the command has {bytes} bytes, the limit is {bytes_max}")]
+    #[error("the command has {bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
         /// The size of the command, in bytes.
         bytes: usize,
         /// The largest allowed size of a command, in bytes.
-        bytes_max: usize,
+        max_bytes: usize,
     },
     /// The proposal was sent and not answered in time. It may still be committed. Retry with the same request id.
     #[error("no answer in time: the outcome is unknown")]

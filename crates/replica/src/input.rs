@@ -24,21 +24,21 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// The result of reading a piece of a snapshot.
+/// The result of reading a chunk of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Piece {
-    /// The requested piece of the snapshot was read successfully.
+pub enum Chunk {
+    /// The requested chunk of the snapshot was read successfully.
     Here {
-        /// The snapshot that the piece belongs to.
+        /// The snapshot that the chunk belongs to.
         name: SnapshotName,
-        /// The position of the piece within the snapshot, counted from 0.
-        piece: u64,
-        /// The content of the snapshot piece.
+        /// The position of the chunk within the snapshot, counted from 0.
+        chunk: u64,
+        /// The content of the snapshot chunk.
         bytes: Bytes,
     },
-    /// This snapshot or piece does not exist (any more).
+    /// This snapshot or chunk does not exist (any more).
     Gone,
-    /// The requested piece of the snapshot is damaged on the disk.
+    /// The requested chunk of the snapshot is damaged on the disk.
     Damaged,
 }
 
@@ -120,30 +120,30 @@ pub enum Input {
         /// The last entry that was removed.
         base: EntryId,
     },
-    /// A piece of a snapshot was read for a peer.
-    PieceRead {
-        /// The peer that requested this piece of the snapshot file.
+    /// A chunk of a snapshot was read for a peer.
+    ChunkRead {
+        /// The peer that requested this chunk of the snapshot file.
         to: NodeId,
         /// The last entry that the snapshot covers.
         last: EntryId,
-        /// The requested piece of the snapshot, or the reason why it could not be read.
-        found: Piece,
+        /// The requested chunk of the snapshot, or the reason why it could not be read.
+        found: Chunk,
     },
-    /// A piece of the snapshot that this node fetches was stored.
-    PieceStored {
-        /// The name of the snapshot, from its first piece.
+    /// A chunk of the snapshot that this node fetches was stored.
+    ChunkStored {
+        /// The name of the snapshot, from its first chunk.
         name: SnapshotName,
-        /// The number of the first snapshot piece that is not stored yet.
+        /// The number of the first snapshot chunk that is not stored yet.
         next: u64,
-        /// The total number of pieces of the snapshot.
-        pieces: u64,
-        /// The metadata of the snapshot, once all pieces are durable.
+        /// The total number of chunks of the snapshot.
+        chunks: u64,
+        /// The metadata of the snapshot, once all chunks are durable.
         whole: Option<SnapshotMeta>,
     },
-    /// A snapshot piece was not stored, because the disk is full. The earlier pieces are kept.
-    PieceNoRoom,
-    /// A received snapshot piece was invalid, or the complete snapshot does not match the description in its first piece.
-    PieceRefused,
+    /// A snapshot chunk was not stored, because the disk is full. The earlier chunks are kept.
+    ChunkNoRoom,
+    /// A received snapshot chunk was invalid, or the complete snapshot does not match the description in its first chunk.
+    ChunkRefused,
     /// A connection to a peer was opened. The peer has accepted this node and this node's current start number. Earlier messages may be lost.
     Linked {
         /// The peer that accepted the connection.
@@ -151,7 +151,7 @@ pub enum Input {
         /// The start number of this node that the peer accepted.
         start: u64,
     },
-    /// A peer refuses the connection, because it has seen a more recent start of this node. This node may run on an older copy of its data folder.
+    /// A peer refuses the connection, because it has seen a more recent start of this node. This node may run on an older copy of its data directory.
     OlderStart {
         /// The peer that refuses the connection.
         peer: NodeId,

@@ -60,7 +60,7 @@ impl OwnSession {
     /// Allocates the next request id: (session, sequence, acknowledged). All requests up to the sequence `acknowledged` are answered. Returns `None`
     /// if the session is not open.
     pub(crate) fn next_request(&mut self) -> Option<(u128, u64, u64)> {
-        if self.answered.len() >= SPAN_LEN_MAX {
+        if self.answered.len() >= MAX_SPAN_LEN {
             // One old unanswered request prevents the acknowledgement of all later replies. Switch to a new session before the cluster reaches its
             // limit of unacknowledged replies and evicts some.
             self.replace();
@@ -93,7 +93,7 @@ impl OwnSession {
         }
     }
 
-    /// Switches to a new session id, because the cluster has closed the old session or `SPAN_LEN_MAX` is reached. Pending requests keep their ids.
+    /// Switches to a new session id, because the cluster has closed the old session or `MAX_SPAN_LEN` is reached. Pending requests keep their ids.
     pub(crate) fn replace(&mut self) {
         #[expect(clippy::cast_possible_truncation, reason = "the two halves of the id are taken on purpose")]
         let (low, high) = (self.id as u64, (self.id >> 64) as u64);
@@ -102,5 +102,5 @@ impl OwnSession {
 }
 
 /// The maximum number of unacknowledged requests in the node's own session. At this limit, the node switches to a new session. The value is half of
-/// the default `session_replies_len_max`.
-const SPAN_LEN_MAX: usize = 131_072;
+/// the default `max_session_replies_len`.
+const MAX_SPAN_LEN: usize = 131_072;

@@ -42,8 +42,8 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
         5 => PeerMessage::ClusterRequest { ticket: from.take()?, request: from.take()? },
         6 => PeerMessage::StatusRequest { ticket: from.take()? },
         7 => PeerMessage::StatusReply { ticket: from.take()?, status: from.rest() },
-        8 => PeerMessage::SnapshotAsk { last: from.take()?, piece: from.take()? },
-        9 => PeerMessage::SnapshotPiece { name: from.take()?, piece: from.take()?, bytes: from.rest() },
+        8 => PeerMessage::SnapshotAsk { last: from.take()?, chunk: from.take()? },
+        9 => PeerMessage::SnapshotChunk { name: from.take()?, chunk: from.take()?, bytes: from.rest() },
         10 => PeerMessage::SnapshotGone { last: from.take()? },
         11 => PeerMessage::SnapshotFetching { last: from.take()? },
         12 => PeerMessage::StateMarks { marks: from.take()? },
@@ -71,9 +71,9 @@ impl PeerMessage {
             PeerMessage::ClusterRequest { ticket, request } => out.variant(5).put(ticket).put(request),
             PeerMessage::StatusRequest { ticket } => out.variant(6).put(ticket),
             PeerMessage::StatusReply { ticket, status } => out.variant(7).put(ticket).rest(status),
-            PeerMessage::SnapshotAsk { last, piece } => out.variant(8).put(last).put(piece),
-            PeerMessage::SnapshotPiece { name, piece, bytes } => {
-                out.variant(9).put(name).put(piece).rest(bytes)
+            PeerMessage::SnapshotAsk { last, chunk } => out.variant(8).put(last).put(chunk),
+            PeerMessage::SnapshotChunk { name, chunk, bytes } => {
+                out.variant(9).put(name).put(chunk).rest(bytes)
             }
             PeerMessage::SnapshotGone { last } => out.variant(10).put(last),
             PeerMessage::SnapshotFetching { last } => out.variant(11).put(last),
@@ -119,7 +119,7 @@ wire! { enum ForwardAnswer {
 wire! { enum ProposeError {
     0 => NoLeader { leader },
     1 => Overloaded,
-    2 => TooLarge { bytes, bytes_max },
+    2 => TooLarge { bytes, max_bytes },
     3 => TimedOut,
     4 => Forgotten,
     5 => SessionUnknown,
@@ -134,7 +134,7 @@ wire! { enum ProposeError {
 wire! { enum ClusterRequest {
     0 => Transfer { to },
     1 => Change(change),
-    2 => Join { change, level_max },
+    2 => Join { change, max_level },
 } }
 
 wire! { enum Change {
@@ -165,7 +165,7 @@ wire! { enum ClusterRefusal {
     9 => LastVoter,
     10 => TooMany,
     11 => NoQuorum { silent },
-    12 => LevelTooLow { level, level_max },
+    12 => LevelTooLow { level, max_level },
     13 => NotVoter(node),
     14 => TransferUnderWay { to },
     15 => NobodyElse,

@@ -42,20 +42,20 @@ pub enum PeerMessage {
         /// The encoded status.
         status: Bytes,
     },
-    /// Requests a piece of a snapshot.
+    /// Requests a chunk of a snapshot.
     SnapshotAsk {
         /// The last entry of the snapshot.
         last: EntryId,
-        /// The position of the piece within the snapshot, counted from 0.
-        piece: u64,
+        /// The position of the chunk within the snapshot, counted from 0.
+        chunk: u64,
     },
-    /// One piece of a snapshot, sent to the peer that requested it with `SnapshotAsk`.
-    SnapshotPiece {
-        /// The snapshot that the piece belongs to.
+    /// One chunk of a snapshot, sent to the peer that requested it with `SnapshotAsk`.
+    SnapshotChunk {
+        /// The snapshot that the chunk belongs to.
         name: SnapshotName,
-        /// The position of the piece within the snapshot, counted from 0.
-        piece: u64,
-        /// The content of the piece, with its checksum.
+        /// The position of the chunk within the snapshot, counted from 0.
+        chunk: u64,
+        /// The content of the chunk, with its checksum.
         bytes: Bytes,
     },
     /// The answer to `SnapshotAsk` if the snapshot does not exist any more.
@@ -94,7 +94,7 @@ impl PeerMessage {
         matches!(
             self,
             PeerMessage::SnapshotAsk { .. }
-                | PeerMessage::SnapshotPiece { .. }
+                | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::SnapshotGone { .. }
         )
     }

@@ -48,9 +48,9 @@ impl Replica {
     /// Whether a command may be accepted.
     fn admissible(&self, command: &CommandEnvelope) -> Result<(), ProposeError> {
         let bytes = command.body.len();
-        let bytes_max = self.config.command_bytes_max;
-        if bytes > bytes_max {
-            return Err(ProposeError::TooLarge { bytes, bytes_max });
+        let max_bytes = self.config.max_command_bytes;
+        if bytes > max_bytes {
+            return Err(ProposeError::TooLarge { bytes, max_bytes });
         }
         command.check_caller().map_err(|error| ProposeError::Malformed(error.what))?;
         if self.raft.must_not_lead() {
@@ -63,8 +63,8 @@ impl Replica {
         }
         // The leader has just refused proposals of this node because it was overloaded. It would refuse new ones too.
         let is_leader_overloaded = !self.leads() && self.tick < self.leader_overloaded_until;
-        let full = self.proposals.len() >= self.config.pending_len_max
-            || (self.proposals.bytes + bytes > self.config.pending_bytes_max
+        let full = self.proposals.len() >= self.config.max_pending_len
+            || (self.proposals.bytes + bytes > self.config.max_pending_bytes
                 && !planted::is(Bug::PendingBytesUnbounded))
             || self.is_applier_behind()
             || is_leader_overloaded;
@@ -74,15 +74,15 @@ impl Replica {
     /// Whether this node leads and too many committed entries wait for its applier. A follower has no such limit: while it catches up, it can still
     /// forward proposals to the leader.
     fn is_applier_behind(&self) -> bool {
-        self.leads() && self.apply.through.0 - self.apply.applied.0 > self.config.apply_lag_len_max
+        self.leads() && self.apply.through.0 - self.apply.applied.0 > self.config.max_apply_lag_len
     }
 
-    /// Queues a proposal to be sent in this turn. If `explain` is set, also starts a trace of the proposal's progress, unless `explain_len_max`
+    /// Queues a proposal to be sent in this turn. If `explain` is set, also starts a trace of the proposal's progress, unless `max_explain_len`
     /// proposals are already being traced.
     fn admit(&mut self, asker: Asker, command: Command, bytes: usize, explain: bool, timeout: u64) {
         let (number, now_us) = (self.next_number(), self.now.monotonic_us);
         let mut trace = None;
-        if explain && self.traced.len() < self.config.explain_len_max {
+        if explain && self.traced.len() < self.config.max_explain_len {
             self.traced.push(number);
             let trace = trace.insert(Box::new(Trace::new(self.raft.node(), now_us)));
             if !asker.is_peer() {
@@ -121,7 +121,7 @@ impl Replica {
             }
             if !self.leads_since_last_turn() {
                 self.reply(peer, ticket, ForwardAnswer::NotLeader);
-            } else if self.proposals.forwarded.len() >= self.config.forwarded_len_max
+            } else if self.proposals.forwarded.len() >= self.config.max_forwarded_len
                 || self.is_applier_behind()
             {
                 self.reply(peer, ticket, ForwardAnswer::Overloaded);
@@ -164,7 +164,7 @@ impl Replica {
             batch.push((Ticket(number), command, proposal.trace.is_some()));
             self.metrics.forwards_sent += 1;
             self.proposals.callers.send_at(number, self.tick + self.config.forward_retry_ticks);
-            if bytes >= self.config.forward_bytes_max {
+            if bytes >= self.config.max_forward_bytes {
                 self.send(leader, PeerMessage::Forward { proposals: std::mem::take(&mut batch) });
                 bytes = 0;
             }
@@ -260,7 +260,7 @@ impl Replica {
             // The refusal is temporary, so retry the proposal: soon another node will lead, or this leader will accept proposals again.
             Refusal::NotLeader { .. } | Refusal::HandingOver => return self.retry(number, false),
             Refusal::TooLarge => {
-                ProposeError::TooLarge { bytes: proposal.bytes, bytes_max: self.config.command_bytes_max }
+                ProposeError::TooLarge { bytes: proposal.bytes, max_bytes: self.config.max_command_bytes }
             }
             // The leader is overloaded or its disk is full. Retry the proposal if it is not from a local caller, or if an earlier attempt may still
             // be applied. Fail all other proposals at once, because retrying them would fill the queue.
@@ -341,7 +341,7 @@ impl Replica {
         }
         let proposal = &mut caller.request;
         proposal.stage = Stage::Refused;
-        proposal.overloads = if overloaded { (proposal.overloads + 1).min(OVERLOADS_COUNTED_MAX) } else { 0 };
+        proposal.overloads = if overloaded { (proposal.overloads + 1).min(MAX_OVERLOADS_COUNTED) } else { 0 };
         let doublings = u32::from(proposal.overloads.saturating_sub(1));
         self.proposals.callers.send_at(number, self.tick + (pause << doublings));
     }
@@ -363,7 +363,7 @@ impl Replica {
         let index = entry.index;
         if let (Some(trace), Command::Encoded { bytes, .. }) =
             (&caller.request.trace, &caller.request.command)
-            && self.committed_traces.len() < self.config.explain_len_max
+            && self.committed_traces.len() < self.config.max_explain_len
         {
             let until_tick = self.tick + self.config.forward_retry_ticks;
             let traced = LeaderTrace::of(trace, bytes);
@@ -418,11 +418,11 @@ impl Replica {
             }
             Asker::Peer(peer, ticket) => {
                 let trace = proposal.trace.map(|trace| trace.finish(self.now.monotonic_us));
-                let (bytes, bytes_max) =
-                    (outcome.as_ref().map_or(0, Bytes::len), self.config.reply_bytes_max);
-                if bytes > bytes_max {
+                let (bytes, max_bytes) =
+                    (outcome.as_ref().map_or(0, Bytes::len), self.config.max_reply_bytes);
+                if bytes > max_bytes {
                     // The reply is too large for a frame and would be dropped. Then the peer would ask for it again until its timeout.
-                    let why = format!("it has {bytes} bytes, and the leader can send {bytes_max} at most");
+                    let why = format!("it has {bytes} bytes, and the leader can send {max_bytes} at most");
                     outcome = Err(ProposeError::ReplyMalformed(why));
                 }
                 return self.reply(peer, ticket, ForwardAnswer::Answered(Answered { outcome, trace }));
@@ -467,4 +467,4 @@ impl Replica {
 
 /// Limits the exponential backoff of a proposal that is refused as overloaded. The retry pause stops doubling after this many refusals in a row. It
 /// is then 32 times the first pause.
-const OVERLOADS_COUNTED_MAX: u8 = 6;
+const MAX_OVERLOADS_COUNTED: u8 = 6;

@@ -18,7 +18,7 @@ impl Replica {
         if self.is_removed() || (asker.is_peer() && !self.leads_since_last_turn()) {
             return self.refuse_read(asker, ReadError::Removed);
         }
-        if self.reads.len(asker.is_peer()) >= self.config.reads_len_max {
+        if self.reads.len(asker.is_peer()) >= self.config.max_reads_len {
             return self.refuse_read(asker, ReadError::Overloaded);
         }
         let deadline = if asker.is_peer() { u64::MAX } else { self.tick + self.config.read_timeout_ticks };

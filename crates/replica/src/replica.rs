@@ -84,7 +84,7 @@ pub struct Replica {
     pub(crate) timer: Timer,
     /// The peers that have accepted a connection from this process, each with the start number that this node sent in that handshake.
     accepted_by: BTreeMap<NodeId, u64>,
-    /// The highest start number for which this node has marked its data folder as outdated. The number comes from a peer that refused the connection
+    /// The highest start number for which this node has marked its data directory as outdated. The number comes from a peer that refused the connection
     /// because it had seen a newer start of this node.
     marked_for: u64,
     /// Unanswered requests of operators.
@@ -202,12 +202,12 @@ impl Replica {
                 self.snapshot_policy.wanted |= self.raft.snapshot().index < through;
             }
             Input::Compacted { base } => self.raft.step(ready::Input::Compacted { base }),
-            Input::PieceRead { to, last, found } => self.on_piece_read(to, last, found),
-            Input::PieceStored { name, next, pieces, whole } => {
-                self.on_piece_stored(name, next, pieces, whole);
+            Input::ChunkRead { to, last, found } => self.on_chunk_read(to, last, found),
+            Input::ChunkStored { name, next, chunks, whole } => {
+                self.on_chunk_stored(name, next, chunks, whole);
             }
-            Input::PieceRefused => self.fetcher.fetch = None,
-            Input::PieceNoRoom => {
+            Input::ChunkRefused => self.fetcher.fetch = None,
+            Input::ChunkNoRoom => {
                 self.fetcher.fetch = None;
                 self.fetcher.not_before = self.tick + self.config.snapshot_retry_ticks;
             }
@@ -245,7 +245,7 @@ impl Replica {
         self.take_snapshot();
         self.serve_reads();
         self.refuse_starved_reads();
-        self.move_pieces();
+        self.move_chunks();
         self.send_replies();
         self.send_marks();
         std::mem::take(&mut self.effects)
@@ -342,7 +342,7 @@ impl Replica {
     }
 
     /// Handles a peer's refusal of the connection. The peer has seen a newer start of this node, with the start number `known`. Either this node runs
-    /// on an older copy of its data folder, or a second process has started on a copy.
+    /// on an older copy of its data directory, or a second process has started on a copy.
     ///
     /// 1. On the first refusal, the node only marks itself as behind: it may lack entries that it has acknowledged.
     /// 2. The node acts on a further refusal if the mark is on disk, or if the node has caught up since it set the mark for this `known`. If the peer
@@ -405,13 +405,13 @@ impl Replica {
             PeerMessage::ClusterRequest { ticket, request } => {
                 self.on_cluster(Asker::Peer(from, ticket), request);
             }
-            PeerMessage::SnapshotAsk { last, piece } => {
-                self.supplier.on_ask(Ask { to: from, last, piece }, &self.config, self.tick);
+            PeerMessage::SnapshotAsk { last, chunk } => {
+                self.supplier.on_ask(Ask { to: from, last, chunk }, &self.config, self.tick);
             }
-            PeerMessage::SnapshotPiece { name, piece, bytes } => {
-                for (piece, bytes) in self.fetcher.on_piece(from, name, piece, bytes) {
+            PeerMessage::SnapshotChunk { name, chunk, bytes } => {
+                for (chunk, bytes) in self.fetcher.on_chunk(from, name, chunk, bytes) {
                     self.metrics.snapshot_bytes_received += bytes.len() as u64;
-                    self.effects.push(Effect::StorePiece { piece, bytes });
+                    self.effects.push(Effect::StoreChunk { chunk, bytes });
                 }
             }
             PeerMessage::SnapshotGone { last } => self.fetcher.on_gone(from, last),
@@ -484,7 +484,7 @@ impl Replica {
                 },
                 from: fetch.from,
                 through: fetch.through,
-                bytes_max: fetch.bytes_max,
+                max_bytes: fetch.max_bytes,
             });
         }
         for (number, entry) in ready.accepted {
@@ -525,14 +525,14 @@ impl Replica {
     /// Hands committed entries to the applier until it has its maximum of batches.
     fn hand_over(&mut self) {
         while let Some((from, through)) = self.apply.next(&self.config) {
-            let bytes_max = self.config.apply_batch_bytes_max;
-            match self.raft.entries(from, through, bytes_max) {
+            let max_bytes = self.config.max_apply_batch_bytes;
+            match self.raft.entries(from, through, max_bytes) {
                 Some(entries) => self.hand(entries),
                 None => {
                     self.apply.on_fetching();
                     self.raft.step(ready::Input::ReadingBack(true));
                     let purpose = FetchPurpose::Apply;
-                    self.effects.push(Effect::Fetch { purpose, from, through, bytes_max });
+                    self.effects.push(Effect::Fetch { purpose, from, through, max_bytes });
                 }
             }
         }
@@ -590,14 +590,14 @@ impl Replica {
         }
     }
 
-    /// Sends the queued answers to forwarded requests: one message to each peer, or several if the answers exceed `forward_bytes_max`.
+    /// Sends the queued answers to forwarded requests: one message to each peer, or several if the answers exceed `max_forward_bytes`.
     fn send_replies(&mut self) {
         for (peer, mut answers) in std::mem::take(&mut self.replies) {
             while !answers.is_empty() {
                 let mut bytes = 0;
                 let last = answers.iter().position(|(_, answer)| {
                     bytes += answer.bytes_len();
-                    bytes >= self.config.forward_bytes_max
+                    bytes >= self.config.max_forward_bytes
                 });
                 let rest = answers.split_off(last.map_or(answers.len(), |last| last + 1));
                 self.send(peer, PeerMessage::ForwardReply { answers });

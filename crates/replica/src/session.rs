@@ -22,38 +22,38 @@ use crate::shared_map::{SharedMap, SharedQueue};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionLimits {
     /// The most open sessions. Above this limit, a principal above its fair share loses its least recently used session.
-    pub sessions_len_max: usize,
+    pub max_sessions_len: usize,
     /// How many ids of closed sessions are remembered, to prevent their reopening. Above this limit, the principal with the most ids loses its oldest.
     ///
     /// Choose this limit so large that an id is dropped only after all requests of its session have arrived. A larger
-    /// [`SessionLimits::sessions_len_max`] also helps, because sessions are then closed later.
-    pub forgotten_len_max: usize,
+    /// [`SessionLimits::max_sessions_len`] also helps, because sessions are then closed later.
+    pub max_forgotten_len: usize,
     /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest sequence is evicted.
-    pub session_replies_len_max: usize,
+    pub max_session_replies_len: usize,
     /// The most bytes of replies of one session, overhead included. Above this limit, the replies with the lowest sequences are evicted.
-    pub session_bytes_max: usize,
+    pub max_session_bytes: usize,
     /// The maximum total size of the stored replies of all sessions, in bytes. Above this limit, the largest principal loses replies of its largest session. So
     /// if a client never acknowledges its replies, its own replies are evicted first.
-    pub sessions_bytes_max: usize,
+    pub max_sessions_bytes: usize,
     /// The most request keys that are kept. Above this limit, a principal above its fair share loses its oldest key.
-    pub keys_len_max: usize,
-    /// The maximum total size of the stored request keys and their replies, in bytes, including overhead. It is shared like `keys_len_max`.
-    pub keys_bytes_max: usize,
+    pub max_keys_len: usize,
+    /// The maximum total size of the stored request keys and their replies, in bytes, including overhead. It is shared like `max_keys_len`.
+    pub max_keys_bytes: usize,
     /// The most principals with request keys. Above this limit, the principal that has been idle longest loses all its keys.
-    pub principals_len_max: usize,
+    pub max_principals_len: usize,
 }
 
 impl Default for SessionLimits {
     fn default() -> SessionLimits {
         SessionLimits {
-            sessions_len_max: 10_000,
-            forgotten_len_max: 100_000,
-            session_replies_len_max: 262_144,
-            session_bytes_max: 64 << 20,
-            sessions_bytes_max: 256 << 20,
-            keys_len_max: 524_288,
-            keys_bytes_max: 128 << 20,
-            principals_len_max: 2_048,
+            max_sessions_len: 10_000,
+            max_forgotten_len: 100_000,
+            max_session_replies_len: 262_144,
+            max_session_bytes: 64 << 20,
+            max_sessions_bytes: 256 << 20,
+            max_keys_len: 524_288,
+            max_keys_bytes: 128 << 20,
+            max_principals_len: 2_048,
         }
     }
 }
@@ -129,10 +129,10 @@ pub(crate) struct Answer {
 impl Sessions {
     /// Creates empty tables of sessions and request keys.
     pub fn new(limits: SessionLimits) -> Sessions {
-        assert!(limits.sessions_len_max > 0, "the session in use is always kept");
-        assert!(limits.session_replies_len_max > 0, "a session keeps at least one reply");
-        assert!(limits.keys_len_max > 0, "the table holds at least one key");
-        assert!(limits.principals_len_max > 0, "the table holds the keys of at least one principal");
+        assert!(limits.max_sessions_len > 0, "the session in use is always kept");
+        assert!(limits.max_session_replies_len > 0, "a session keeps at least one reply");
+        assert!(limits.max_keys_len > 0, "the table holds at least one key");
+        assert!(limits.max_principals_len > 0, "the table holds the keys of at least one principal");
         Sessions { limits, ..Sessions::default() }
     }
 
@@ -150,11 +150,11 @@ impl Sessions {
         by_use.remove(&session.used);
         (session.used, session.used_ms) = (self.uses, uptime_ms);
         by_use.insert(session.used, id);
-        if self.sessions.len() > self.limits.sessions_len_max {
+        if self.sessions.len() > self.limits.max_sessions_len {
             self.close_one(uptime_ms);
         }
         assert!(self.sessions.contains_key(&id), "the session in use is always kept");
-        assert!(self.sessions.len() <= self.limits.sessions_len_max, "the number of sessions is bounded");
+        assert!(self.sessions.len() <= self.limits.max_sessions_len, "the number of sessions is bounded");
         true
     }
 
@@ -167,7 +167,7 @@ impl Sessions {
                 oldest: (self.sessions[id].used_ms, *used),
             })
         });
-        let principal = victim(usages, self.by_use.len(), self.limits.sessions_len_max, uptime_ms);
+        let principal = victim(usages, self.by_use.len(), self.limits.max_sessions_len, uptime_ms);
         let principal = principal.expect("there is a session to close");
         let by_use = self.by_use.get_mut(&principal).expect("the victim has sessions");
         let (used, id) = by_use.pop_first().expect("no inner map is empty");
@@ -266,16 +266,16 @@ impl Sessions {
                 self.bytes += len;
                 let before = session.answers.insert(*sequence, answer);
                 assert!(before.is_none(), "a request of a session is applied once");
-                while session.answers.len() > self.limits.session_replies_len_max
-                    || (session.bytes > self.limits.session_bytes_max && session.answers.len() > 1)
+                while session.answers.len() > self.limits.max_session_replies_len
+                    || (session.bytes > self.limits.max_session_bytes && session.answers.len() > 1)
                 {
                     self.bytes -= session.evict_lowest();
                 }
                 assert!(
-                    session.answers.len() <= self.limits.session_replies_len_max,
+                    session.answers.len() <= self.limits.max_session_replies_len,
                     "the number of a session's replies is bounded"
                 );
-                while self.bytes > self.limits.sessions_bytes_max && self.shrink_largest(*id) {}
+                while self.bytes > self.limits.max_sessions_bytes && self.shrink_largest(*id) {}
             }
             RequestId::Key(key) => {
                 // The key is a slice of a whole received frame and would keep that frame in memory, so the table gets a copy.
@@ -288,7 +288,7 @@ impl Sessions {
 
     /// Evicts keys until the table is within its limits. `current` has just added a key.
     fn trim_keys(&mut self, current: PrincipalId, uptime_ms: u64) {
-        if self.key_shares.len() > self.limits.principals_len_max {
+        if self.key_shares.len() > self.limits.max_principals_len {
             let others = self.key_shares.iter().filter(|(principal, _)| **principal != current);
             let idle = others
                 .min_by_key(|(_, share)| share.by_age.back().map_or(share.since_ms, |(at_ms, _)| *at_ms));
@@ -298,11 +298,11 @@ impl Sessions {
             self.keys_since_ms = self.keys_since_ms.max(share.since_ms);
         }
         loop {
-            let (limit, size): (usize, fn(&KeyShare) -> usize) = if self.keys.len() > self.limits.keys_len_max
+            let (limit, size): (usize, fn(&KeyShare) -> usize) = if self.keys.len() > self.limits.max_keys_len
             {
-                (self.limits.keys_len_max, |share| share.by_age.len())
-            } else if self.keys_bytes > self.limits.keys_bytes_max && self.keys.len() > 1 {
-                (self.limits.keys_bytes_max, |share| share.bytes)
+                (self.limits.max_keys_len, |share| share.by_age.len())
+            } else if self.keys_bytes > self.limits.max_keys_bytes && self.keys.len() > 1 {
+                (self.limits.max_keys_bytes, |share| share.bytes)
             } else {
                 return;
             };
@@ -357,7 +357,7 @@ impl Sessions {
         if fresh {
             self.forgotten.entry(principal).or_default().push_back(id);
         }
-        if self.forgotten_ids.len() > self.limits.forgotten_len_max {
+        if self.forgotten_ids.len() > self.limits.max_forgotten_len {
             let largest = self.forgotten.iter_mut().max_by_key(|(_, ids)| ids.len());
             let (&principal, ids) = largest.expect("the table is above its limit");
             let oldest = ids.pop_front().expect("the longest queue is not empty");

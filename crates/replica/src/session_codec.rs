@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 use quorate_raft::planted::{self, Bug};
 
-use crate::command_codec::KEY_BYTES_MAX;
+use crate::command_codec::MAX_KEY_BYTES;
 use crate::request::PrincipalId;
 use crate::session::{Answer, Kept, Session, SessionLimits, Sessions};
 
@@ -54,12 +54,12 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
     let mut tables = Sessions::new(limits);
     let limits = tables.limits.clone();
     tables.uses = read_number(source)?;
-    for _ in 0..read_len(source, limits.sessions_len_max)? {
+    for _ in 0..read_len(source, limits.max_sessions_len)? {
         let id = u128::from_le_bytes(read_array(source)?);
         let principal = PrincipalId(read_number(source)?);
         let used = (read_number(source)?, read_number(source)?);
         let mut session = Session::new(principal, used, read_number(source)?);
-        let len = read_len(source, limits.session_replies_len_max)?;
+        let len = read_len(source, limits.max_session_replies_len)?;
         for _ in 0..len {
             session.answers.insert(read_number(source)?, read_answer(source)?);
         }
@@ -68,7 +68,7 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
             return Err(invalid("a session is invalid"));
         }
     }
-    for _ in 0..read_len(source, limits.forgotten_len_max)? {
+    for _ in 0..read_len(source, limits.max_forgotten_len)? {
         let id = u128::from_le_bytes(read_array(source)?);
         let principal = PrincipalId(read_number(source)?);
         if tables.sessions.contains_key(&id) || !tables.remember_closed(id, principal) {
@@ -76,15 +76,15 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
         }
     }
     tables.keys_since_ms = read_number(source)?;
-    for _ in 0..read_len(source, limits.principals_len_max)? {
+    for _ in 0..read_len(source, limits.max_principals_len)? {
         let principal = PrincipalId(read_number(source)?);
         if tables.key_shares.contains_key(&principal) {
             return Err(invalid("a principal is listed twice"));
         }
         tables.key_share(principal).since_ms = read_number(source)?;
-        for _ in 0..read_len(source, limits.keys_len_max - tables.keys.len())? {
+        for _ in 0..read_len(source, limits.max_keys_len - tables.keys.len())? {
             let uptime_ms = read_number(source)?;
-            let key = read_bytes(source, KEY_BYTES_MAX)?;
+            let key = read_bytes(source, MAX_KEY_BYTES)?;
             if !tables.add_key(principal, uptime_ms, key, read_answer(source)?) {
                 return Err(invalid("a key is listed twice or out of order"));
             }
@@ -113,7 +113,7 @@ fn write_answer(out: &mut dyn Write, answer: &Answer) -> io::Result<()> {
 fn read_answer(source: &mut dyn Read) -> io::Result<Answer> {
     let command_hash = read_number(source)?;
     let kept = match read_array(source)? {
-        [0] => Kept::Reply(read_bytes(source, REPLY_BYTES_MAX)?[..].into()),
+        [0] => Kept::Reply(read_bytes(source, MAX_REPLY_BYTES)?[..].into()),
         [1] => Kept::Malformed,
         _ => return Err(invalid("unknown kind of answer")),
     };
@@ -140,8 +140,8 @@ fn write_bytes(out: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Reads a length and that many bytes. Memory grows with the bytes that arrive, not with the announced length.
-fn read_bytes(source: &mut dyn Read, bytes_max: usize) -> io::Result<Bytes> {
-    let len = read_len(source, bytes_max)?;
+fn read_bytes(source: &mut dyn Read, max_bytes: usize) -> io::Result<Bytes> {
+    let len = read_len(source, max_bytes)?;
     let mut bytes = Vec::with_capacity(len.min(READ_AT_ONCE_BYTES));
     source.take(len as u64).read_to_end(&mut bytes)?;
     if bytes.len() < len {
@@ -150,9 +150,9 @@ fn read_bytes(source: &mut dyn Read, bytes_max: usize) -> io::Result<Bytes> {
     Ok(Bytes::from(bytes))
 }
 
-fn read_len(source: &mut dyn Read, len_max: usize) -> io::Result<usize> {
+fn read_len(source: &mut dyn Read, max_len: usize) -> io::Result<usize> {
     match usize::try_from(read_number(source)?) {
-        Ok(len) if len <= len_max => Ok(len),
+        Ok(len) if len <= max_len => Ok(len),
         _ => Err(invalid("a length above its limit")),
     }
 }
@@ -164,4 +164,4 @@ fn invalid(what: &'static str) -> io::Error {
 /// The maximum initial capacity of the buffer in `read_bytes`, so that a corrupt length field cannot cause a large allocation.
 const READ_AT_ONCE_BYTES: usize = 4 << 10;
 /// The longest reply, in bytes. A longer one would not fit a frame.
-const REPLY_BYTES_MAX: usize = 1 << 30;
+const MAX_REPLY_BYTES: usize = 1 << 30;

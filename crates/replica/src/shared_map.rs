@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// is a sorted queue, because most keys are inserted and removed in ascending order.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMap<K, V> {
-    /// The entries of the map, in sorted chunks. Each chunk is stored under a lower bound of its keys. Invariant: a chunk holds 1 to `CHUNK_LEN_MAX`
+    /// The entries of the map, in sorted chunks. Each chunk is stored under a lower bound of its keys. Invariant: a chunk holds 1 to `MAX_CHUNK_LEN`
     /// entries, and all its keys are below the lower bound of the next chunk.
     chunks: BTreeMap<K, Arc<VecDeque<(K, V)>>>,
     /// The number of entries. Invariant: the sum of the lengths of the chunks.
@@ -57,10 +57,10 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
                 Err(at) => chunk.insert(at, (key, value)),
             }
             self.len += 1;
-            if chunk.len() > CHUNK_LEN_MAX {
+            if chunk.len() > MAX_CHUNK_LEN {
                 // This chunk of the map is too long. Split it at three quarters, not in the middle: new map keys mostly arrive in ascending order, so
                 // the upper part needs more free space.
-                let upper = chunk.split_off(CHUNK_LEN_MAX * 3 / 4);
+                let upper = chunk.split_off(MAX_CHUNK_LEN * 3 / 4);
                 chunk.shrink_to_fit();
                 assert!(!chunk.is_empty() && !upper.is_empty(), "both parts of a full chunk hold something");
                 self.chunks.insert(upper[0].0.clone(), Arc::new(upper));
@@ -70,7 +70,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         // `key` is the new minimum of the map. Insert it into the first chunk, or into a new chunk if the first is full. `key` becomes the lower
         // bound of that chunk.
         let mut first = self.chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
-        if first.len() < CHUNK_LEN_MAX {
+        if first.len() < MAX_CHUNK_LEN {
             Arc::make_mut(&mut first).push_front((key.clone(), value));
         } else {
             self.chunks.insert(first[0].0.clone(), first);
@@ -173,14 +173,14 @@ impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
 impl<T: Clone + Eq> Eq for SharedQueue<T> {}
 
 /// The maximum number of entries in a chunk. At this size, a chunk is copied in a few microseconds, and a million entries need only a few thousand chunks.
-const CHUNK_LEN_MAX: usize = 512;
+const MAX_CHUNK_LEN: usize = 512;
 
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, VecDeque};
     use std::sync::Arc;
 
-    use super::{CHUNK_LEN_MAX, SharedMap, SharedQueue};
+    use super::{MAX_CHUNK_LEN, SharedMap, SharedQueue};
 
     /// Applies the same random steps to this map and to a standard map.
     #[test]
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn a_copy_shares_all_chunks_and_a_change_copies_one() {
         let (mut map, mut queue) = (SharedMap::default(), SharedQueue::default());
-        for number in 0..20 * CHUNK_LEN_MAX as u64 {
+        for number in 0..20 * MAX_CHUNK_LEN as u64 {
             map.insert(number, number);
             queue.push_back(number);
         }

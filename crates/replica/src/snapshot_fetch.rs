@@ -1,6 +1,6 @@
-//! The transfer of a snapshot between two nodes: the fetching node and the node that supplies the pieces. The fetching node requests a few pieces at
-//! a time. So it controls the speed, receives nothing that it cannot store, and never requests a stored piece again. The supplier keeps the snapshot,
-//! and the log entries after it, as long as it is asked for pieces. It does not have to be the leader: a snapshot is valid in every term, and a
+//! The transfer of a snapshot between two nodes: the fetching node and the node that supplies the chunks. The fetching node requests a few chunks at
+//! a time. So it controls the speed, receives nothing that it cannot store, and never requests a stored chunk again. The supplier keeps the snapshot,
+//! and the log entries after it, as long as it is asked for chunks. It does not have to be the leader: a snapshot is valid in every term, and a
 //! change of the leader does not interrupt the transfer.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,23 +25,23 @@ pub(crate) struct Fetch {
     pub(crate) source: NodeId,
     /// The last entry of the snapshot.
     pub(crate) last: EntryId,
-    /// The name of the snapshot and the number of its pieces, once the first piece is stored.
+    /// The name of the snapshot and the number of its chunks, once the first chunk is stored.
     pub(crate) known: Option<(SnapshotName, u64)>,
-    /// The number of the first snapshot piece that is not stored yet.
+    /// The number of the first snapshot chunk that is not stored yet.
     stored: u64,
-    /// All snapshot pieces below this number have arrived. Invariant: `come >= stored`.
+    /// All snapshot chunks below this number have arrived. Invariant: `come >= stored`.
     come: u64,
-    /// Snapshot pieces that wait for an earlier piece to arrive, by piece number. Invariant: each piece was requested.
+    /// Snapshot chunks that wait for an earlier chunk to arrive, by chunk number. Invariant: each chunk was requested.
     parked: BTreeMap<u64, Bytes>,
-    /// The number of the next snapshot piece to request. A timeout resets it to the first missing piece, until the missing pieces are requested
-    /// again. Invariant at all other times: all pieces that have arrived are below this number, and at most `snapshot_window_len` pieces are
+    /// The number of the next snapshot chunk to request. A timeout resets it to the first missing chunk, until the missing chunks are requested
+    /// again. Invariant at all other times: all chunks that have arrived are below this number, and at most `snapshot_window_len` chunks are
     /// requested but not yet stored.
     asked: u64,
-    /// The tick at which the retry timer was last restarted: when the transfer began, a piece was stored, or missing pieces were requested again.
+    /// The tick at which the retry timer was last restarted: when the transfer began, a chunk was stored, or missing chunks were requested again.
     heard_tick: u64,
-    /// How many times in a row the wait for the next snapshot piece has timed out.
+    /// How many times in a row the wait for the next snapshot chunk has timed out.
     retries: u64,
-    /// Whether all pieces are stored and the snapshot was passed to the Raft core.
+    /// Whether all chunks are stored and the snapshot was passed to the Raft core.
     pub(crate) whole: bool,
 }
 
@@ -68,23 +68,23 @@ impl Fetcher {
         true
     }
 
-    /// Returns the numbers of the snapshot pieces to request now, and marks them as requested.
+    /// Returns the numbers of the snapshot chunks to request now, and marks them as requested.
     pub(crate) fn wanted(&mut self, config: &ReplicaConfig) -> Vec<u64> {
         let Some(fetch) = &mut self.fetch else { return Vec::new() };
-        // Request only piece 0 until it is stored: the total number of pieces is unknown before that.
+        // Request only chunk 0 until it is stored: the total number of chunks is unknown before that.
         let through =
-            fetch.known.map_or(1, |(_, pieces)| pieces.min(fetch.stored + config.snapshot_window_len));
-        let wanted = (fetch.asked..through).filter(|piece| !fetch.parked.contains_key(piece)).collect();
+            fetch.known.map_or(1, |(_, chunks)| chunks.min(fetch.stored + config.snapshot_window_len));
+        let wanted = (fetch.asked..through).filter(|chunk| !fetch.parked.contains_key(chunk)).collect();
         fetch.asked = fetch.asked.max(through);
         wanted
     }
 
-    /// Handles a received snapshot piece. Returns the consecutive pieces that can be stored now. A piece that was not requested is dropped.
-    pub(crate) fn on_piece(
+    /// Handles a received snapshot chunk. Returns the consecutive chunks that can be stored now. A chunk that was not requested is dropped.
+    pub(crate) fn on_chunk(
         &mut self,
         from: NodeId,
         name: SnapshotName,
-        piece: u64,
+        chunk: u64,
         bytes: Bytes,
     ) -> Vec<(u64, Bytes)> {
         let Some(fetch) = &mut self.fetch else { return Vec::new() };
@@ -92,41 +92,41 @@ impl Fetcher {
             Some((known, _)) => known == name,
             None => name.last == fetch.last,
         };
-        let was_asked = (fetch.come..fetch.asked).contains(&piece) && !fetch.whole;
+        let was_asked = (fetch.come..fetch.asked).contains(&chunk) && !fetch.whole;
         if from != fetch.source || !is_this || !was_asked {
             return Vec::new();
         }
-        fetch.parked.insert(piece, bytes);
+        fetch.parked.insert(chunk, bytes);
         let mut next = Vec::new();
         while let Some(bytes) = fetch.parked.remove(&fetch.come) {
             next.push((fetch.come, bytes));
             fetch.come += 1;
         }
-        assert!(fetch.parked.keys().all(|parked| *parked < fetch.asked), "only requested pieces are kept");
+        assert!(fetch.parked.keys().all(|parked| *parked < fetch.asked), "only requested chunks are kept");
         next
     }
 
-    /// Records that all pieces of snapshot `name` before piece `next` are on disk; some may be left from an interrupted transfer. Returns the running
+    /// Records that all chunks of snapshot `name` before chunk `next` are on disk; some may be left from an interrupted transfer. Returns the running
     /// transfer, or `None` if this node is not fetching that snapshot.
     pub(crate) fn on_stored(
         &mut self,
         name: SnapshotName,
         next: u64,
-        pieces: u64,
+        chunks: u64,
         tick: u64,
     ) -> Option<&mut Fetch> {
         let is_this = |fetch: &&mut Fetch| {
             !fetch.whole && fetch.last == name.last && fetch.known.is_none_or(|(known, _)| known == name)
         };
         let fetch = self.fetch.as_mut().filter(is_this)?;
-        fetch.known = Some((name, pieces));
+        fetch.known = Some((name, chunks));
         fetch.stored = fetch.stored.max(next);
         fetch.come = fetch.come.max(next);
         fetch.asked = fetch.asked.max(next);
         fetch.parked = fetch.parked.split_off(&fetch.come);
         fetch.heard_tick = tick;
         fetch.retries = 0;
-        assert!(fetch.stored <= pieces, "no more pieces are stored than the snapshot has");
+        assert!(fetch.stored <= chunks, "no more chunks are stored than the snapshot has");
         Some(fetch)
     }
 
@@ -135,8 +135,8 @@ impl Fetcher {
         self.fetch.take_if(|fetch| fetch.source == from && fetch.last == last && !fetch.whole);
     }
 
-    /// After `snapshot_retry_ticks` without progress, marks the missing snapshot pieces to be requested again. After `RETRIES_MAX` failed retries,
-    /// ends the transfer, so that another node can offer a snapshot. The stored pieces are kept.
+    /// After `snapshot_retry_ticks` without progress, marks the missing snapshot chunks to be requested again. After `MAX_RETRIES` failed retries,
+    /// ends the transfer, so that another node can offer a snapshot. The stored chunks are kept.
     pub(crate) fn on_tick(&mut self, config: &ReplicaConfig, tick: u64) {
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.whole || tick < fetch.heard_tick + config.snapshot_retry_ticks {
@@ -144,9 +144,9 @@ impl Fetcher {
         }
         fetch.heard_tick = tick;
         fetch.retries += 1;
-        // Request again only from the first missing snapshot piece onward. The earlier pieces have arrived, even if they are not on disk yet.
+        // Request again only from the first missing snapshot chunk onward. The earlier chunks have arrived, even if they are not on disk yet.
         fetch.asked = fetch.come;
-        if fetch.retries > RETRIES_MAX {
+        if fetch.retries > MAX_RETRIES {
             self.fetch = None;
         }
     }
@@ -158,33 +158,33 @@ impl Fetcher {
     }
 }
 
-/// The sending side of snapshot transfers. It queues the requests of peers for snapshot pieces, and limits the send rate.
+/// The sending side of snapshot transfers. It queues the requests of peers for snapshot chunks, and limits the send rate.
 #[derive(Debug, Default)]
 pub(crate) struct Supplier {
-    /// The requests of peers for snapshot pieces, oldest first. Invariant: the queue holds at most `snapshot_asks_len_max` requests.
+    /// The requests of peers for snapshot chunks, oldest first. Invariant: the queue holds at most `max_snapshot_asks_len` requests.
     asks: VecDeque<Ask>,
-    /// The number of snapshot pieces that are being read from disk.
+    /// The number of snapshot chunks that are being read from disk.
     reading: usize,
-    /// How many bytes the rate limit allows to be sent now. Negative after a piece that was larger than the remaining credit.
+    /// How many bytes the rate limit allows to be sent now. Negative after a chunk that was larger than the remaining credit.
     credit_bytes: i64,
     /// For each peer: the snapshot that it is fetching (from any node), and the tick of its last message about that snapshot.
     pins: BTreeMap<NodeId, (EntryId, u64)>,
 }
 
-/// A peer's request for one piece of a snapshot.
+/// A peer's request for one chunk of a snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Ask {
     pub(crate) to: NodeId,
     pub(crate) last: EntryId,
-    pub(crate) piece: u64,
+    pub(crate) chunk: u64,
 }
 
 impl Supplier {
-    /// Queues a peer's request for a snapshot piece. If too many requests are queued, the request is dropped, and the peer repeats it later.
+    /// Queues a peer's request for a snapshot chunk. If too many requests are queued, the request is dropped, and the peer repeats it later.
     pub(crate) fn on_ask(&mut self, ask: Ask, config: &ReplicaConfig, tick: u64) {
         self.on_fetching(ask.to, ask.last, tick);
         let of_peer = self.asks.iter().filter(|other| other.to == ask.to).count();
-        let has_room = self.asks.len() < config.snapshot_asks_len_max && of_peer < ASKS_OF_PEER_MAX;
+        let has_room = self.asks.len() < config.max_snapshot_asks_len && of_peer < MAX_ASKS_OF_PEER;
         if has_room && !self.asks.contains(&ask) {
             self.asks.push_back(ask);
         }
@@ -205,10 +205,10 @@ impl Supplier {
         self.pins.retain(|_, (_, at)| *at + config.snapshot_pin_ticks > tick);
     }
 
-    /// Takes the oldest request for a snapshot piece from the queue. Returns `None` if the queue is empty, if the limit on the send rate is reached,
+    /// Takes the oldest request for a snapshot chunk from the queue. Returns `None` if the queue is empty, if the limit on the send rate is reached,
     /// or if too many disk reads are running.
     pub(crate) fn next(&mut self) -> Option<Ask> {
-        if self.credit_bytes <= 0 || self.reading >= READS_MAX {
+        if self.credit_bytes <= 0 || self.reading >= MAX_READS {
             return None;
         }
         let ask = self.asks.pop_front()?;
@@ -216,13 +216,13 @@ impl Supplier {
         Some(ask)
     }
 
-    /// Records that a snapshot piece was read from disk, and charges its `bytes` to the rate limit.
+    /// Records that a snapshot chunk was read from disk, and charges its `bytes` to the rate limit.
     pub(crate) fn on_read(&mut self, bytes: usize) {
-        self.reading = self.reading.checked_sub(1).expect("only requested pieces are read");
+        self.reading = self.reading.checked_sub(1).expect("only requested chunks are read");
         self.credit_bytes = self.credit_bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
-    /// Whether requests for snapshot pieces are waiting because this node has reached its send rate limit.
+    /// Whether requests for snapshot chunks are waiting because this node has reached its send rate limit.
     pub(crate) fn waits_for_credit(&self) -> bool {
         !self.asks.is_empty() && self.credit_bytes <= 0
     }
@@ -234,8 +234,8 @@ impl Supplier {
 }
 
 /// A node ends a snapshot download after this many retries without progress. It can then fetch a snapshot from another node.
-const RETRIES_MAX: u64 = 3;
-/// The maximum number of queued requests for snapshot pieces from one peer, so that one peer cannot fill the queue that all peers share.
-const ASKS_OF_PEER_MAX: usize = 32;
-/// The maximum number of snapshot pieces that are read from disk at the same time. Each piece stays in memory until it is sent.
-const READS_MAX: usize = 4;
+const MAX_RETRIES: u64 = 3;
+/// The maximum number of queued requests for snapshot chunks from one peer, so that one peer cannot fill the queue that all peers share.
+const MAX_ASKS_OF_PEER: usize = 32;
+/// The maximum number of snapshot chunks that are read from disk at the same time. Each chunk stays in memory until it is sent.
+const MAX_READS: usize = 4;

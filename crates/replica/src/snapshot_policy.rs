@@ -28,7 +28,7 @@ pub(crate) struct SnapshotPolicy {
     taken_bytes: u64,
     entries: u64,
     /// The recent snapshots, oldest first. For each snapshot: its last entry, and the total bytes of entries that the applier had received when the
-    /// snapshot was taken. Invariant: at most `MARKS_LEN_MAX` snapshots.
+    /// snapshot was taken. Invariant: at most `MAX_MARKS_LEN` snapshots.
     marks: VecDeque<(EntryId, u64)>,
 }
 
@@ -43,8 +43,8 @@ impl SnapshotPolicy {
             return false;
         }
         let bytes = self.handed_bytes - self.taken_bytes;
-        let by_bytes = bytes >= config.snapshot_log_bytes_min.max(self.snapshot_bytes);
-        let by_entries = self.entries >= config.snapshot_entries_min && bytes >= self.snapshot_bytes / 4;
+        let by_bytes = bytes >= config.min_snapshot_log_bytes.max(self.snapshot_bytes);
+        let by_entries = self.entries >= config.min_snapshot_entries && bytes >= self.snapshot_bytes / 4;
         self.wanted || by_bytes || by_entries
     }
 
@@ -66,7 +66,7 @@ impl SnapshotPolicy {
         }
         self.snapshot_bytes = name.bytes;
         self.marks.push_back((name.last, self.taken_bytes));
-        if self.marks.len() > MARKS_LEN_MAX {
+        if self.marks.len() > MAX_MARKS_LEN {
             self.marks.pop_front();
         }
     }
@@ -96,7 +96,7 @@ impl SnapshotPolicy {
     /// Of the entries between the last two snapshots, the leader keeps those that its slowest peer lacks. So a peer that is a little behind needs no
     /// snapshot. A follower keeps all entries between the last two snapshots, because it may become the leader.
     ///
-    /// `pinned` is the oldest snapshot that a peer is fetching. The entries after it are kept too, unless they exceed `snapshot_pin_log_bytes_max`.
+    /// `pinned` is the oldest snapshot that a peer is fetching. The entries after it are kept too, unless they exceed `max_snapshot_pin_log_bytes`.
     /// Without these entries, the peer would need another snapshot after each transfer and might never catch up.
     pub(crate) fn cut(
         &self,
@@ -109,11 +109,11 @@ impl SnapshotPolicy {
         let cut = slowest.map_or(before, |slowest| slowest.clamp(before, newest.index));
         let pinned = pinned.filter(|pinned| {
             let mark = self.marks.iter().rev().find(|(last, _)| last.index <= *pinned);
-            mark.is_some_and(|(_, bytes)| self.handed_bytes - bytes <= config.snapshot_pin_log_bytes_max)
+            mark.is_some_and(|(_, bytes)| self.handed_bytes - bytes <= config.max_snapshot_pin_log_bytes)
         });
         Some(cut.min(pinned.unwrap_or(cut)))
     }
 }
 
 /// The number of recent snapshots that `SnapshotPolicy` tracks. If a peer fetches an older snapshot, log compaction keeps no entries for that peer.
-const MARKS_LEN_MAX: usize = 64;
+const MAX_MARKS_LEN: usize = 64;

@@ -1,4 +1,4 @@
-//! Snapshots in the replica: the node takes its own snapshots, sends pieces of them to peers, and fetches a snapshot from a peer if it lacks
+//! Snapshots in the replica: the node takes its own snapshots, sends chunks of them to peers, and fetches a snapshot from a peer if it lacks
 //! entries that the leader has removed.
 
 use quorate_raft::ready;
@@ -6,7 +6,7 @@ use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
 use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::effect::Effect;
-use crate::input::Piece;
+use crate::input::Chunk;
 use crate::peer_message::PeerMessage;
 use crate::replica::Replica;
 use crate::snapshot_fetch::Ask;
@@ -45,16 +45,16 @@ impl Replica {
         }
     }
 
-    /// Drives snapshot transfers: requests pieces, tells the leader if another node supplies them, and reads the pieces that peers have requested.
-    pub(crate) fn move_pieces(&mut self) {
+    /// Drives snapshot transfers: requests chunks, tells the leader if another node supplies them, and reads the chunks that peers have requested.
+    pub(crate) fn move_chunks(&mut self) {
         if let Some(fetch) = &self.fetcher.fetch {
             let (source, last) = (fetch.source, fetch.last);
             if !fetch.whole && !self.raft.lacks(last) {
                 // The log has meanwhile received the entries that the snapshot covers, so the snapshot is not needed.
                 return self.discard_snapshot();
             }
-            for piece in self.fetcher.wanted(&self.config) {
-                self.send(source, PeerMessage::SnapshotAsk { last, piece });
+            for chunk in self.fetcher.wanted(&self.config) {
+                self.send(source, PeerMessage::SnapshotAsk { last, chunk });
             }
             let due = self.fetch_told_tick + self.config.snapshot_retry_ticks <= self.tick;
             // The leader can be this node itself, if peers have repaired its log during the snapshot download. A node must not send
@@ -67,41 +67,41 @@ impl Replica {
                 self.send(leader, PeerMessage::SnapshotFetching { last });
             }
         }
-        while let Some(Ask { to, last, piece }) = self.supplier.next() {
-            self.effects.push(Effect::ReadPiece { to, last, piece });
+        while let Some(Ask { to, last, chunk }) = self.supplier.next() {
+            self.effects.push(Effect::ReadChunk { to, last, chunk });
         }
     }
 
-    /// Sends a snapshot piece to the peer that requested it. If the piece is missing or damaged, sends `SnapshotGone` instead.
-    pub(crate) fn on_piece_read(&mut self, to: NodeId, last: EntryId, found: Piece) {
-        self.snapshot_policy.wanted |= found == Piece::Damaged;
-        if let Piece::Here { name, piece, bytes } = found {
+    /// Sends a snapshot chunk to the peer that requested it. If the chunk is missing or damaged, sends `SnapshotGone` instead.
+    pub(crate) fn on_chunk_read(&mut self, to: NodeId, last: EntryId, found: Chunk) {
+        self.snapshot_policy.wanted |= found == Chunk::Damaged;
+        if let Chunk::Here { name, chunk, bytes } = found {
             self.supplier.on_read(bytes.len());
             self.metrics.snapshot_bytes_sent += bytes.len() as u64;
-            self.send(to, PeerMessage::SnapshotPiece { name, piece, bytes });
+            self.send(to, PeerMessage::SnapshotChunk { name, chunk, bytes });
         } else {
             self.supplier.on_read(0);
             self.send(to, PeerMessage::SnapshotGone { last });
         }
     }
 
-    /// All pieces before `next` are stored. With the last one the snapshot is complete.
-    pub(crate) fn on_piece_stored(
+    /// All chunks before `next` are stored. With the last one the snapshot is complete.
+    pub(crate) fn on_chunk_stored(
         &mut self,
         name: SnapshotName,
         next: u64,
-        pieces: u64,
+        chunks: u64,
         whole: Option<SnapshotMeta>,
     ) {
-        // Ignore stored snapshot pieces if their transfer has ended: a new transfer may overwrite them on disk.
-        let Some(fetch) = self.fetcher.on_stored(name, next, pieces, self.tick) else { return };
+        // Ignore stored snapshot chunks if their transfer has ended: a new transfer may overwrite them on disk.
+        let Some(fetch) = self.fetcher.on_stored(name, next, chunks, self.tick) else { return };
         if let Some(meta) = whole {
             fetch.whole = true;
             self.raft.step(ready::Input::SnapshotReceived(meta));
         }
     }
 
-    /// Ends the transfer and deletes its pieces, because this node does not need the snapshot any more.
+    /// Ends the transfer and deletes its chunks, because this node does not need the snapshot any more.
     pub(crate) fn discard_snapshot(&mut self) {
         self.fetcher.fetch = None;
         self.effects.push(Effect::DiscardSnapshot);
@@ -128,7 +128,7 @@ impl Replica {
         self.effects.push(Effect::Restore { last: self.raft.snapshot() });
     }
 
-    /// Returns the next tick at which snapshot pieces must be sent or requested again.
+    /// Returns the next tick at which snapshot chunks must be sent or requested again.
     pub(crate) fn next_snapshot_tick(&self) -> Option<u64> {
         if self.supplier.waits_for_credit() {
             return Some(self.tick + 1);

@@ -19,8 +19,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// If a new release changes how `apply` treats a command, raise this number by one. Keep the old behaviour while [`Context::level`] is below the
     /// new number. The old and the new release can then run in the same cluster.
-    fn feature_level_max(&self) -> u16 {
-        FEATURE_LEVEL_MIN
+    fn max_feature_level(&self) -> u16 {
+        MIN_FEATURE_LEVEL
     }
 
     /// Checks a command before it enters the log, on the node that receives the proposal. An error refuses the proposal
@@ -64,7 +64,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Returns a consistent copy or view of the state. Another thread saves this snapshot to disk while `apply` continues.
     ///
-    /// `level` is the feature level of the cluster. While it is lower than [`feature_level_max`](Self::feature_level_max), members that run an older
+    /// `level` is the feature level of the cluster. While it is lower than [`max_feature_level`](Self::max_feature_level), members that run an older
     /// release may get this snapshot. So use a format that a binary of feature level `level` can read.
     fn snapshot(&self, level: u16) -> Snapshot;
 
@@ -94,7 +94,7 @@ pub struct Context {
 }
 
 /// The feature level of a new cluster.
-pub const FEATURE_LEVEL_MIN: u16 = 1;
+pub const MIN_FEATURE_LEVEL: u16 = 1;
 
 /// The encoding of commands and replies. Applications can implement it without a serialization framework.
 pub trait Codec: Sized + Send + 'static {

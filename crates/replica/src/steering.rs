@@ -26,7 +26,7 @@ impl Replica {
                 return self.answer_cluster(asker, Err(ClusterError::Removed));
             }
         }
-        if self.operators.len() >= REQUESTS_LEN_MAX {
+        if self.operators.len() >= MAX_REQUESTS_LEN {
             return self.answer_cluster(asker, Err(ClusterError::Overloaded));
         }
         let (number, deadline) = (self.next_number(), self.tick + self.config.proposal_timeout_ticks);
@@ -68,8 +68,8 @@ impl Replica {
             ClusterRequest::Join { .. } if level == Level::default() => {
                 return self.queue_cluster_request(number, CallStage::Queued);
             }
-            ClusterRequest::Join { level_max, .. } if !level_max.includes(level) => {
-                let refusal = ClusterRefusal::LevelTooLow { level, level_max: *level_max };
+            ClusterRequest::Join { max_level, .. } if !max_level.includes(level) => {
+                let refusal = ClusterRefusal::LevelTooLow { level, max_level: *max_level };
                 return self.end_cluster(number, Err(ClusterError::Refused(refusal)));
             }
             ClusterRequest::Change(change) | ClusterRequest::Join { change, .. } => {
@@ -173,4 +173,4 @@ impl Replica {
 
 /// The maximum number of unanswered operator requests (leadership transfers and membership changes) on a node. Further requests are refused as
 /// `Overloaded`. The limit is low because operators send these requests by hand.
-pub(crate) const REQUESTS_LEN_MAX: usize = 64;
+pub(crate) const MAX_REQUESTS_LEN: usize = 64;

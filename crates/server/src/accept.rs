@@ -33,10 +33,10 @@ pub(crate) async fn accept(
     connections: TaskTracker,
 ) {
     let limit = ConnectionLimit::new(max_connections);
-    let refusals = Arc::new(Semaphore::new(REFUSALS_LEN_MAX));
+    let refusals = Arc::new(Semaphore::new(MAX_REFUSALS_LEN));
     let settings = Arc::new(Shared {
         protocol: protocol(&app),
-        unauthenticated: Quota::new(2 * UNAUTHENTICATED_BYTES_MAX),
+        unauthenticated: Quota::new(2 * MAX_UNAUTHENTICATED_BYTES),
     });
     for number in 0.. {
         let (stream, address) = tokio::select! {
@@ -92,14 +92,14 @@ fn protocol(app: &App) -> auto::Builder<TokioExecutor> {
     builder
         .http1()
         .header_read_timeout(None)
-        .max_buf_size(HEAD_BYTES_MAX as usize)
+        .max_buf_size(MAX_HEAD_BYTES as usize)
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(app.limits.streams_len_max)
+        .max_concurrent_streams(app.limits.max_streams_len)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        .max_header_list_size(HEAD_BYTES_MAX)
+        .max_header_list_size(MAX_HEAD_BYTES)
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     builder
@@ -209,7 +209,7 @@ async fn serve(stream: Stream, state: Arc<Connection>, occupant: &Occupant, app:
     let mut stopped = pin!(app.stopping.child_token().cancelled_owned());
     // Check periodically whether to close the connection: it is idle, or the client does not read its answer.
     // Incomplete request heads and HTTP/2 pings do not count as activity. One timer per connection is cheaper than one per request.
-    let mut looks = tokio::time::interval(app.timeouts.header.min(app.timeouts.answer) / 4 + LOOK_PAUSE_MIN);
+    let mut looks = tokio::time::interval(app.timeouts.header.min(app.timeouts.answer) / 4 + MIN_LOOK_PAUSE);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut told, mut was_idle) = (false, false);
     loop {
@@ -273,9 +273,9 @@ const NEEDS_TLS: &str = concat!(
     r#""hint":"write https:// instead of http://, and give the certificate of the authority","fate":"not_accepted"}"#,
 );
 /// The largest head of a request, in bytes.
-const HEAD_BYTES_MAX: u32 = 64 << 10;
+const MAX_HEAD_BYTES: u32 = 64 << 10;
 /// The memory for the concurrent requests of all connections that have not authenticated, in bytes.
-const UNAUTHENTICATED_BYTES_MAX: usize = 32 << 20;
+const MAX_UNAUTHENTICATED_BYTES: usize = 32 << 20;
 /// The estimated memory of an HTTP/2 stream and its task, without the head, in bytes.
 const STREAM_BYTES: usize = 24 << 10;
 /// The HTTP/2 receive window of a connection: the request bytes that it can buffer before a handler reads them and charges them to the budget.
@@ -288,13 +288,13 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// When the server refuses a connection, it sends an error response. This is the maximum number of such responses in progress. Above this limit, the
 /// server closes the connection without a response.
-const REFUSALS_LEN_MAX: usize = 64;
+const MAX_REFUSALS_LEN: usize = 64;
 /// The timeout for sending the answer to a refused connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The server checks periodically whether a connection is idle or its client has stopped reading. This is the minimum interval between two checks.
-const LOOK_PAUSE_MIN: Duration = Duration::from_millis(10);
+const MIN_LOOK_PAUSE: Duration = Duration::from_millis(10);
 /// The interval between two pings on a quiet HTTP/2 connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The time limit for the answer to a ping.

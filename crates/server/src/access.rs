@@ -1,7 +1,7 @@
 //! Decides which principal may use which route. If the server has no certificates, every client may do everything. Otherwise each request needs a
 //! *principal* (the holder of a client certificate or of a bearer token) with the role that the route requires.
 //!
-//! The table of principals is part of the replicated state. A node uses its local copy for at most [`TABLE_AGE_MAX`]; then it must confirm with the
+//! The table of principals is part of the replicated state. A node uses its local copy for at most [`MAX_TABLE_AGE`]; then it must confirm with the
 //! leader that the copy is current. So a partitioned node accepts a revoked token for at most that time.
 
 use std::sync::Arc;
@@ -58,7 +58,7 @@ pub(crate) async fn authorize(
     role: Role,
 ) -> Result<(), Failure> {
     let identity = match parts.extensions.remove::<Identity>() {
-        Some(identity) if identity.at.elapsed() <= BODY_DELAY_UNCHECKED_MAX => Some(identity),
+        Some(identity) if identity.at.elapsed() <= MAX_BODY_DELAY_UNCHECKED => Some(identity),
         Some(_) | None => authenticate(app, connection, parts).await?,
     };
     let Some(Identity { caller, unknown, .. }) = identity else { return Ok(()) };
@@ -140,13 +140,13 @@ fn bearer_token(headers: &HeaderMap) -> Result<Option<&[u8]>, Failure> {
     }
 }
 
-/// The table of principals, at most [`TABLE_AGE_MAX`] old.
+/// The table of principals, at most [`MAX_TABLE_AGE`] old.
 pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     let rules = &app.access;
     let now_ms = u64::try_from(rules.started.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
     let confirmed_ms = rules.confirmed_ms.load(Ordering::Relaxed);
     let age = Duration::from_millis(now_ms.saturating_sub(confirmed_ms));
-    if confirmed_ms > 0 && age < TABLE_AGE_MAX {
+    if confirmed_ms > 0 && age < MAX_TABLE_AGE {
         let _permit = rules.lookups.acquire().await;
         return app.node.read_stale(Registry::principals).await.map(|found| found.value);
     }
@@ -157,7 +157,7 @@ pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     let current = within(Some(PATIENCE), read).await;
     let table = current.unwrap_or(Err(ReadError::TimedOut))?;
     // Record the start time of the read, not its end: the table of principals is known to be current only as of the start.
-    rules.confirmed_ms.fetch_max(now_ms, Ordering::Relaxed);
+    rules.confirmed_ms.max_fetch(now_ms, Ordering::Relaxed);
     Ok(table)
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn check_unchanged(app: &App, table: &Principals, caller: &Caller) ->
 pub(crate) async fn in_force(app: &App, index: u64) {
     let everywhere = async {
         loop {
-            let members = app.node.cluster_status(TABLE_AGE_MAX).await;
+            let members = app.node.cluster_status(MAX_TABLE_AGE).await;
             let has_it = |status: &quorate::NodeStatus| status.applied_index >= index;
             if members.iter().all(|member| member.status.as_ref().is_ok_and(has_it)) {
                 return;
@@ -198,8 +198,8 @@ pub(crate) async fn in_force(app: &App, index: u64) {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     };
-    // Do not wait longer for unreachable nodes: after `TABLE_AGE_MAX` they stop using their outdated table of principals.
-    let _ = tokio::time::timeout(TABLE_AGE_MAX + CLOCK_TOLERANCE, everywhere).await;
+    // Do not wait longer for unreachable nodes: after `MAX_TABLE_AGE` they stop using their outdated table of principals.
+    let _ = tokio::time::timeout(MAX_TABLE_AGE + CLOCK_TOLERANCE, everywhere).await;
 }
 
 /// Logs one warning after the start if every client certificate has the role operator.
@@ -234,7 +234,7 @@ fn unauthenticated(detail: &str) -> Failure {
     Failure::new(
         ProblemCode::Unauthenticated,
         detail,
-        "`quorate cert client NAME` makes a certificate; give its folder with --certs, or its files to `curl --cert … --key …`. \
+        "`quorate cert client NAME` makes a certificate; give its directory with --certs, or its files to `curl --cert … --key …`. \
          `quorate token create NAME --role ROLE` makes a token; set QUORATE_TOKEN, or send `Authorization: Bearer TOKEN`",
     )
 }
@@ -245,10 +245,10 @@ const NO_CREDENTIALS: &str = "this node answers clients that show a certificate 
 const DIAGNOSIS: [&str; 3] = ["/v1/cluster", "/metrics", "/v1/access"];
 const SCHEME: &str = "Bearer ";
 /// How long a node uses its table of principals before it confirms with the leader that the table is current.
-const TABLE_AGE_MAX: Duration = Duration::from_secs(1);
+const MAX_TABLE_AGE: Duration = Duration::from_secs(1);
 /// If the body of a request takes longer than this to arrive, the server checks the caller's roles a second time.
-pub(crate) const BODY_DELAY_UNCHECKED_MAX: Duration = Duration::from_millis(100);
-/// A margin on top of `TABLE_AGE_MAX`, for nodes whose clocks run slower.
+pub(crate) const MAX_BODY_DELAY_UNCHECKED: Duration = Duration::from_millis(100);
+/// A margin on top of `MAX_TABLE_AGE`, for nodes whose clocks run slower.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 /// The timeout for a linearizable read of the table of principals.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -268,7 +268,7 @@ mod tests {
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::ReceiverStream;
 
-    use super::{TABLE_AGE_MAX, bearer_token, recheck};
+    use super::{MAX_TABLE_AGE, bearer_token, recheck};
     use crate::admission::answer;
     use crate::caller::Caller;
     use crate::connection::{Access, Connection};
@@ -293,7 +293,7 @@ mod tests {
                 .propose(Command::Access(AccessChange::Revoke { name: "p0".to_owned() }))
                 .await
                 .unwrap();
-            tokio::time::sleep(2 * TABLE_AGE_MAX).await;
+            tokio::time::sleep(2 * MAX_TABLE_AGE).await;
             for part in parts {
                 let _ = sender.send(Ok(part)).await;
             }

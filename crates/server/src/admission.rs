@@ -87,10 +87,10 @@ async fn admit(
     let answering = match route.handler {
         Handler::Whole(handler) => {
             let admitted = Instant::now();
-            let max_bytes = needs.map_or(PUBLIC_BODY_BYTES_MAX, |_| app.limits.body_bytes_max);
+            let max_bytes = needs.map_or(MAX_PUBLIC_BODY_BYTES, |_| app.limits.max_body_bytes);
             call.read_body(body, max_bytes, app.timeouts.body).await?;
             // A client could delay the body of its request on purpose, to act after its roles were revoked.
-            if admitted.elapsed() > access::BODY_DELAY_UNCHECKED_MAX {
+            if admitted.elapsed() > access::MAX_BODY_DELAY_UNCHECKED {
                 Box::pin(access::recheck(app, call.caller.as_deref())).await?;
             }
             handler(app.clone(), call)
@@ -164,4 +164,4 @@ pub(crate) fn head_bytes(request: &Request) -> usize {
 /// The estimated memory for handling one request, in bytes, without its head and body.
 const REQUEST_BYTES: usize = 2_048;
 /// The largest body or gRPC message of a request that needs no credentials.
-pub(crate) const PUBLIC_BODY_BYTES_MAX: usize = 4 << 10;
+pub(crate) const MAX_PUBLIC_BODY_BYTES: usize = 4 << 10;

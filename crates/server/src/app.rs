@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::call::{Call, Consistency, WriteHeaders};
-use crate::config::{HookSettings, LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
+use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings, WebhookSettings};
 use crate::hub::Hub;
 use crate::interrupt::{self, Interrupt, Interrupts};
 use crate::problem::{Failure, json};
@@ -92,7 +92,7 @@ pub(crate) struct AppState {
     pub(crate) hub: Arc<Hub>,
     /// Caches the result of [`App::feed_word`]: the hash that identifies this cluster's change feed in feed positions.
     pub(crate) feed_word: OnceLock<u32>,
-    pub(crate) hooks: HookSettings,
+    pub(crate) webhooks: WebhookSettings,
     /// The gRPC health and reflection services, started at the first gRPC request.
     pub(crate) grpc: OnceLock<Others>,
     /// Cancelled when the server begins to shut down.
@@ -131,17 +131,17 @@ impl App {
             timeouts: config.timeouts.clone(),
             hosts: Hosts::of(config),
             access: Rules::new(config.operators.clone()),
-            budget: Quota::new(config.limits.http_bytes_max),
+            budget: Quota::new(config.limits.max_http_bytes),
             requests: Quota::new(config.limits.max_requests),
             waiting_requests: Quota::new(config.limits.max_waiting_requests),
-            proposals: Quota::new(config.replication.pending_bytes_max),
+            proposals: Quota::new(config.replication.max_pending_bytes),
             interrupts: Interrupts::default(),
             tracer: Tracer::new(config.traces.clone()),
             large: FairLock::default(),
             lines: Lines::default(),
             hub: Arc::default(),
             feed_word: OnceLock::new(),
-            hooks: config.hooks.clone(),
+            webhooks: config.webhooks.clone(),
             grpc: OnceLock::new(),
             stopping: CancellationToken::new(),
         }));
@@ -174,7 +174,7 @@ impl App {
         let WriteHeaders { request_id, age, principal, actor, trace, client, bytes } = headers;
         // The minimum charge makes this one quota cover the node's limit on the number of proposals too.
         let capacity = self.proposals.capacity();
-        let charge = bytes.clamp(capacity / NODE_PENDING_LEN_MAX, capacity);
+        let charge = bytes.clamp(capacity / MAX_NODE_PENDING_LEN, capacity);
         let permit =
             client.map(|client| self.proposals.acquire(client, charge).ok_or(ProposeError::Overloaded));
         let permit = permit.transpose()?;
@@ -305,8 +305,8 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The number of pending proposals that a node accepts (`pending_len_max` in `docs/limits.md`).
-const NODE_PENDING_LEN_MAX: usize = 65_536;
+/// The number of pending proposals that a node accepts (`max_pending_len` in `docs/limits.md`).
+const MAX_NODE_PENDING_LEN: usize = 65_536;
 
 /// How long a handler waits beyond a proposal's timeout, so that the node can report the timeout itself.
 const NODE_SLACK: Duration = Duration::from_millis(500);

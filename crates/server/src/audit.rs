@@ -32,7 +32,7 @@ impl Audit {
         let limit = if allowed { &self.allowed } else { &self.denied };
         let Some(omitted) = limit.admit(Instant::now()) else { return };
         let principal = principal.unwrap_or("unknown");
-        let path = path.get(..PATH_BYTES_MAX).unwrap_or(path);
+        let path = path.get(..MAX_PATH_BYTES).unwrap_or(path);
         if omitted > 0 {
             tracing::warn!(target: "audit", omitted, allowed, "too many lines in a second: some were omitted");
         }
@@ -48,7 +48,7 @@ impl Limit {
         if window.began.is_none_or(|began| now.duration_since(began) >= SECOND) {
             (window.began, window.written) = (Some(now), 0);
         }
-        if window.written == LINES_MAX {
+        if window.written == MAX_LINES {
             window.omitted += 1;
             return None;
         }
@@ -59,21 +59,21 @@ impl Limit {
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The maximum number of audit lines per second. Denied and allowed requests are counted separately.
-const LINES_MAX: u32 = 20;
+const MAX_LINES: u32 = 20;
 /// Request paths in the audit log are cut to this number of bytes. A path is ASCII.
-const PATH_BYTES_MAX: usize = 300;
+const MAX_PATH_BYTES: usize = 300;
 
 #[cfg(test)]
 mod tests {
     use std::time::Instant;
 
-    use super::{LINES_MAX, Limit, SECOND};
+    use super::{Limit, MAX_LINES, SECOND};
 
     #[test]
     fn a_flood_is_cut_off_and_the_next_second_says_how_much_is_missing() {
         let (limit, now) = (Limit::default(), Instant::now());
-        let written = (0..LINES_MAX + 5).filter(|_| limit.admit(now) == Some(0)).count();
-        assert_eq!(written, LINES_MAX as usize);
+        let written = (0..MAX_LINES + 5).filter(|_| limit.admit(now) == Some(0)).count();
+        assert_eq!(written, MAX_LINES as usize);
         assert_eq!((limit.admit(now + SECOND), limit.admit(now + SECOND)), (Some(5), Some(0)));
     }
 }

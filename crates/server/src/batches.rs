@@ -35,7 +35,7 @@ pub(crate) async fn submit(app: App, call: Call, mut body: Body) -> Result<Respo
     }
     let interrupt = Interrupt::register(&app, &call)?;
     let (mut intake, answers) = lines(&app, &call, interrupt.clone())?;
-    let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
+    let (sender, parts) = mpsc::channel(MAX_PARTS_LEN);
     let exchange = Some(call.connection.begin());
     let patience = app.timeouts.answer;
     // The reader task and the writer task cannot leak: both end when the client's connection closes.
@@ -53,7 +53,7 @@ pub(crate) async fn submit(app: App, call: Call, mut body: Body) -> Result<Respo
 
 /// Splits the body into lines.
 async fn read(app: App, body: &mut Body, connection: Arc<Connection>, intake: &mut Intake) {
-    let (mut unread, line_bytes_max) = (BytesMut::new(), app.limits.body_bytes_max);
+    let (mut unread, max_line_bytes) = (BytesMut::new(), app.limits.max_body_bytes);
     let (mut held, mut is_skipping) = (connection.hold(), false);
     // The number of the line that begins in `unread`.
     let mut number = 1;
@@ -97,10 +97,10 @@ async fn read(app: App, body: &mut Body, connection: Arc<Connection>, intake: &m
             }
             number += 1;
         }
-        for some in lines.chunks(LINES_TOGETHER_MAX) {
+        for some in lines.chunks(MAX_LINES_TOGETHER) {
             let some: Vec<_> = some
                 .iter()
-                .map(|(number, line)| (*number, parse(&connection, line, line_bytes_max)))
+                .map(|(number, line)| (*number, parse(&connection, line, max_line_bytes)))
                 .collect();
             if !intake.take(some).await {
                 return;
@@ -109,8 +109,8 @@ async fn read(app: App, body: &mut Body, connection: Arc<Connection>, intake: &m
         if is_last {
             return intake.finish(Ok(()));
         }
-        if unread.len() > line_bytes_max || !held.grow_to(unread.len()) {
-            let failure = if unread.len() > line_bytes_max { too_long(line_bytes_max) } else { overloaded() };
+        if unread.len() > max_line_bytes || !held.grow_to(unread.len()) {
+            let failure = if unread.len() > max_line_bytes { too_long(max_line_bytes) } else { overloaded() };
             if !intake.take([(number, (Err(failure), connection.hold()))]).await {
                 return;
             }
@@ -122,17 +122,17 @@ async fn read(app: App, body: &mut Body, connection: Arc<Connection>, intake: &m
 }
 
 /// Parses a line, and charges its size to the memory budget of the connection.
-fn parse(connection: &Arc<Connection>, line: &[u8], bytes_max: usize) -> (Result<BatchLine, Failure>, Held) {
+fn parse(connection: &Arc<Connection>, line: &[u8], max_bytes: usize) -> (Result<BatchLine, Failure>, Held) {
     let mut held = connection.hold();
-    if line.len() > bytes_max {
-        return (Err(too_long(bytes_max)), held);
+    if line.len() > max_bytes {
+        return (Err(too_long(max_bytes)), held);
     }
     (if held.grow(line.len()) { read_json(line) } else { Err(overloaded()) }, held)
 }
 
-fn too_long(bytes_max: usize) -> Failure {
-    let what = format!("a line has more than {bytes_max} bytes");
-    Failure::new(ProblemCode::TooLarge, what, "send less data, or raise limits.body_bytes_max")
+fn too_long(max_bytes: usize) -> Failure {
+    let what = format!("a line has more than {max_bytes} bytes");
+    Failure::new(ProblemCode::TooLarge, what, "send less data, or raise limits.max_body_bytes")
 }
 
 /// Writes the answers. Answers that are ready at the same time are sent in one chunk.
@@ -165,10 +165,10 @@ async fn write(mut answers: Answers, sender: mpsc::Sender<io::Result<Bytes>>) {
 /// The media type of the requests and the answers.
 pub(crate) const MEDIA_TYPE: &str = "application/x-ndjson";
 /// The server parses the lines of a batch request in groups, and sends each group to the node. This is the maximum number of lines in a group.
-const LINES_TOGETHER_MAX: usize = 256;
+const MAX_LINES_TOGETHER: usize = 256;
 /// How long the rest of an interrupted request is read and discarded.
 const LINGER: Duration = Duration::from_secs(1);
 /// The maximum number of response chunks that are buffered for the client.
-const PARTS_LEN_MAX: usize = 4;
+const MAX_PARTS_LEN: usize = 4;
 /// Buffered answers are sent when they reach this size in bytes, even if more answers are ready.
 const PART_BYTES: usize = 32 << 10;

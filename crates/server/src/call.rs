@@ -15,7 +15,7 @@ use percent_encoding::percent_decode_str;
 use quorate::{PrincipalId, RequestId};
 use quorate_api::access::Role;
 use quorate_api::header::{
-    ACTOR_BYTES_MAX, IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_REQUEST, SessionRequest,
+    IDEMPOTENCY_KEY, MAX_ACTOR_BYTES, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_REQUEST, SessionRequest,
     check_key,
 };
 use quorate_api::problem::ProblemCode;
@@ -103,11 +103,11 @@ impl Call {
     pub(crate) async fn read_body(
         &mut self,
         mut body: Body,
-        bytes_max: usize,
+        max_bytes: usize,
         timeout: Duration,
     ) -> Result<(), Failure> {
-        if body.size_hint().upper().is_some_and(|bytes| bytes > bytes_max as u64) {
-            return Err(too_large(bytes_max));
+        if body.size_hint().upper().is_some_and(|bytes| bytes > max_bytes as u64) {
+            return Err(too_large(max_bytes));
         }
         let reading = async {
             let mut bytes = Vec::new();
@@ -117,8 +117,8 @@ impl Call {
                 let frame =
                     frame.map_err(|_| Failure::malformed("the body ended early", "send the whole body"))?;
                 let data = frame.into_data().unwrap_or_default();
-                if bytes.len() + data.len() > bytes_max {
-                    return Err(too_large(bytes_max));
+                if bytes.len() + data.len() > max_bytes {
+                    return Err(too_large(max_bytes));
                 }
                 if !self.held.grow(data.len()) {
                     return Err(overloaded());
@@ -187,11 +187,11 @@ impl Call {
     /// The maximum number of rows on a page.
     pub(crate) fn limit(&self) -> Result<usize, Failure> {
         let Some(text) = self.text("limit") else { return Ok(LIMIT_DEFAULT) };
-        text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit)).ok_or_else(|| {
+        text.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit)).ok_or_else(|| {
             Failure::malformed(
                 format!("invalid value {text:?} for the parameter limit"),
                 format!(
-                    "write a whole number from 1 to {LIMIT_MAX}; each answer says how to get the next page"
+                    "write a whole number from 1 to {MAX_LIMIT}; each answer says how to get the next page"
                 ),
             )
         })
@@ -202,9 +202,9 @@ impl Call {
         self.text("cursor").map(read_cursor).transpose()
     }
 
-    /// Returns the `?timeout=` parameter, capped at `TIMEOUT_MAX`. The node's own timeouts may end the request earlier.
+    /// Returns the `?timeout=` parameter, capped at `MAX_TIMEOUT`. The node's own timeouts may end the request earlier.
     pub(crate) fn timeout(&self) -> Result<Option<Duration>, Failure> {
-        Ok(self.duration("timeout")?.map(|timeout| timeout.min(TIMEOUT_MAX)))
+        Ok(self.duration("timeout")?.map(|timeout| timeout.min(MAX_TIMEOUT)))
     }
 
     /// A query parameter as a duration.
@@ -273,9 +273,9 @@ impl Call {
             )
         })?;
         let actor = self.header(QUORATE_ACTOR)?;
-        if let Some(actor) = actor.filter(|actor| actor.len() > ACTOR_BYTES_MAX) {
+        if let Some(actor) = actor.filter(|actor| actor.len() > MAX_ACTOR_BYTES) {
             return Err(Failure::malformed(
-                format!("Quorate-Actor has {} bytes, the limit is {ACTOR_BYTES_MAX}", actor.len()),
+                format!("Quorate-Actor has {} bytes, the limit is {MAX_ACTOR_BYTES}", actor.len()),
                 "send a shorter name",
             ));
         }
@@ -419,11 +419,11 @@ pub(crate) fn session_request(text: &str) -> Result<RequestId, Failure> {
     Ok(RequestId::Session { session, sequence, acknowledged })
 }
 
-fn too_large(body_bytes_max: usize) -> Failure {
+fn too_large(max_body_bytes: usize) -> Failure {
     Failure::new(
         ProblemCode::TooLarge,
-        format!("the body has more than {body_bytes_max} bytes"),
-        "send less at a time, or raise limits.body_bytes_max",
+        format!("the body has more than {max_body_bytes} bytes"),
+        "send less at a time, or raise limits.max_body_bytes",
     )
 }
 
@@ -451,15 +451,15 @@ fn read_cursor(cursor: &str) -> Result<String, Failure> {
 }
 
 /// The upper limit for the query parameters `timeout` and `wait`.
-pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The default of `?limit=`.
 const LIMIT_DEFAULT: usize = 100;
 /// The maximum of `?limit=`.
-const LIMIT_MAX: usize = 1_000;
+const MAX_LIMIT: usize = 1_000;
 
 #[cfg(test)]
 mod tests {
-    use super::{Arc, Call, Connection, Duration, TIMEOUT_MAX};
+    use super::{Arc, Call, Connection, Duration, MAX_TIMEOUT};
     use crate::connection::Access;
     use crate::quota::Quota;
 
@@ -470,6 +470,6 @@ mod tests {
         let (head, ()) = hyper::Request::get("/?older_than=30d&timeout=30d").body(()).unwrap().into_parts();
         let call = Call::new(&connection, "/", head).ok().unwrap();
         assert_eq!(call.duration("older_than").ok(), Some(Some(Duration::from_secs(30 * 86_400))));
-        assert_eq!(call.timeout().ok(), Some(Some(TIMEOUT_MAX)));
+        assert_eq!(call.timeout().ok(), Some(Some(MAX_TIMEOUT)));
     }
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorate::{PrincipalId, RequestId};
 use quorate_api::access::{Grant, Role};
-use quorate_api::header::{ACTOR_BYTES_MAX, KEY_BYTES_MAX};
+use quorate_api::header::{MAX_ACTOR_BYTES, MAX_KEY_BYTES};
 use quorate_api::signed::to_hex;
 use quorate_machine::Hash;
 
@@ -38,11 +38,11 @@ impl Caller {
     pub(crate) fn actor(&self, named: Option<&str>) -> Result<String, Failure> {
         let Some(named) = named else { return Ok(self.name.clone()) };
         let actor = format!("{} for {named}", self.name);
-        if actor.len() > ACTOR_BYTES_MAX {
-            let bytes_max = ACTOR_BYTES_MAX - (actor.len() - named.len());
+        if actor.len() > MAX_ACTOR_BYTES {
+            let max_bytes = MAX_ACTOR_BYTES - (actor.len() - named.len());
             return Err(Failure::malformed(
                 format!(
-                    "Quorate-Actor has {} bytes, the limit for {} is {bytes_max}",
+                    "Quorate-Actor has {} bytes, the limit for {} is {max_bytes}",
                     named.len(),
                     self.name
                 ),
@@ -68,7 +68,7 @@ impl Caller {
                 own.extend_from_slice(&key);
                 // The new key is the idempotency key with a prefix that identifies the caller. An instance's history shows the new key, so it should
                 // stay readable. Replace it by its hash only if it is too long.
-                let fits = own.len() <= KEY_BYTES_MAX;
+                let fits = own.len() <= MAX_KEY_BYTES;
                 RequestId::Key(Bytes::from(if fits {
                     own
                 } else {

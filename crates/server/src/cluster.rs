@@ -30,7 +30,7 @@ pub(crate) async fn status(app: App, call: Call) -> Result<Response, Failure> {
     if app.node.status().removed {
         return Err(Failure::cluster(&ClusterError::Removed));
     }
-    let timeout = call.timeout()?.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX);
+    let timeout = call.timeout()?.unwrap_or(TIMEOUT_DEFAULT).min(MAX_TIMEOUT);
     let (answers, webhooks) =
         tokio::join!(app.node.cluster_status(timeout), webhook_health::read(&app, timeout));
     let statuses: Vec<&NodeStatus> =
@@ -162,4 +162,4 @@ pub(crate) async fn open_session(app: App, call: Call) -> Result<Response, Failu
 /// The default time for which `GET /v1/cluster` waits for the members to report their status.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 /// The maximum time for which `GET /v1/cluster` waits for the members.
-const TIMEOUT_MAX: Duration = Duration::from_secs(30);
+const MAX_TIMEOUT: Duration = Duration::from_secs(30);

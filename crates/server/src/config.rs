@@ -19,13 +19,13 @@ use crate::settings::{self, SETTINGS, Setting};
 /// The settings of a server. See [`ServerConfig::load`]. `ServerConfig::default()` is a cluster with one node on loopback addresses.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// The id and the data folder of the node.
+    /// The id and the data directory of the node.
     pub node: NodeSettings,
     /// The settings for forming or joining a cluster.
     pub cluster: ClusterSettings,
     /// The addresses on which the node listens.
     pub listen: ListenSettings,
-    /// The folder with `ca.crt`, `tls.crt` and `tls.key`. `None`: connections are not encrypted.
+    /// The directory with `ca.crt`, `tls.crt` and `tls.key`. `None`: connections are not encrypted.
     pub certs: Option<PathBuf>,
     /// The client certificates that are always operators, by name.
     pub operators: Vec<String>,
@@ -41,8 +41,8 @@ pub struct ServerConfig {
     pub log_format: LogFormat,
     /// The settings for exporting traces to an OpenTelemetry collector.
     pub traces: TraceSettings,
-    /// The delivery of events to hooks.
-    pub hooks: HookSettings,
+    /// The delivery of events to webhooks.
+    pub webhooks: WebhookSettings,
     /// The timers and limits of replication.
     pub replication: quorate::Config,
     /// The node id and the cluster id, if the node has joined a running cluster.
@@ -50,12 +50,12 @@ pub struct ServerConfig {
     origins: BTreeMap<&'static str, Origin>,
 }
 
-/// The id and the data folder of the node.
+/// The id and the data directory of the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeSettings {
     /// The node id.
     pub id: u64,
-    /// The folder in which the node stores its log and its snapshots.
+    /// The directory in which the node stores its log and its snapshots.
     pub data_dir: PathBuf,
 }
 
@@ -111,13 +111,13 @@ pub struct AdvertiseSettings {
 pub struct LimitSettings {
     /// The maximum number of open client connections. It is lowered if the limit on open files is too small. A further connection
     /// replaces an unauthenticated or idle one, or one of a client that has very many; otherwise it is refused.
-    pub connections_len_max: usize,
+    pub max_connections_len: usize,
     /// The maximum number of open requests on one HTTP/2 connection. A further request waits in the client.
-    pub streams_len_max: u32,
+    pub max_streams_len: u32,
     /// The maximum size of a request body, in bytes. A larger body gets status 413.
-    pub body_bytes_max: usize,
+    pub max_body_bytes: usize,
     /// The maximum memory of all open requests and of answers that clients have not read yet, in bytes. A further request gets status 429.
-    pub http_bytes_max: usize,
+    pub max_http_bytes: usize,
     /// The maximum number of requests in progress. One client gets at most half of them; a further request gets status 429.
     pub max_requests: usize,
     /// The maximum number of requests that wait or stream, such as watches, batches and waiting takes. One client gets at most half of them; a
@@ -138,9 +138,9 @@ pub struct TimeoutSettings {
     pub shutdown: Duration,
 }
 
-/// The delivery of events to hooks.
+/// The delivery of events to webhooks.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HookSettings {
+pub struct WebhookSettings {
     /// The HMAC key that signs webhook requests, so that their receivers can verify them. It must be the same on all nodes.
     pub secret: Option<String>,
     /// A PEM file with the root certificates that are trusted when events are sent to HTTPS webhooks.
@@ -226,10 +226,10 @@ impl Default for ServerConfig {
             operators: Vec::new(),
             advertise: AdvertiseSettings::default(),
             limits: LimitSettings {
-                connections_len_max: 4_096,
-                streams_len_max: 256,
-                body_bytes_max: 2 << 20,
-                http_bytes_max: 256 << 20,
+                max_connections_len: 4_096,
+                max_streams_len: 256,
+                max_body_bytes: 2 << 20,
+                max_http_bytes: 256 << 20,
                 max_requests: 32_768,
                 max_waiting_requests: 16_384,
             },
@@ -242,7 +242,10 @@ impl Default for ServerConfig {
             log_level: "info".to_owned(),
             log_format: LogFormat::Text,
             traces: TraceSettings { endpoint: None, sample_one_in: 0 },
-            hooks: HookSettings { secret: None, roots: PathBuf::from("/etc/ssl/certs/ca-certificates.crt") },
+            webhooks: WebhookSettings {
+                secret: None,
+                roots: PathBuf::from("/etc/ssl/certs/ca-certificates.crt"),
+            },
             replication: quorate::Config::default(),
             joined: None,
             origins: BTreeMap::new(),
@@ -365,10 +368,10 @@ impl ServerConfig {
                 faults.push(format!("{key}: {what}"));
             }
         }
-        // One connection may get only about a third of `http_bytes_max`. The largest request body must fit into that, with a margin.
-        if self.limits.http_bytes_max / 4 < self.limits.body_bytes_max {
+        // One connection may get only about a third of `max_http_bytes`. The largest request body must fit into that, with a margin.
+        if self.limits.max_http_bytes / 4 < self.limits.max_body_bytes {
             faults.push(
-                "limits.http_bytes_max: it must be at least four times limits.body_bytes_max".to_owned(),
+                "limits.max_http_bytes: it must be at least four times limits.max_body_bytes".to_owned(),
             );
         }
         if let Err(what) = self.replication.validate() {
@@ -453,10 +456,10 @@ impl ServerConfig {
     }
 
     /// If this node has joined an existing cluster, returns the node's id and also stores it in `node.id`. The id comes from `join_as` or from the
-    /// data folder, so a restart works without `cluster.join`.
+    /// data directory, so a restart works without `cluster.join`.
     ///
     /// # Errors
-    /// If the data folder cannot be read.
+    /// If the data directory cannot be read.
     pub fn joined(&mut self) -> Result<Option<u64>, quorate::StartError> {
         if self.joined.is_none() && self.cluster.members.is_empty() {
             // With an empty `cluster.members`, the node either joined a cluster or founded one alone.

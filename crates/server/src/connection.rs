@@ -192,13 +192,13 @@ impl Connection {
         Exchange { held: self.hold(), number }
     }
 
-    /// Returns whether the connection is in use, idle or stalled. Idle: no request has been open for `idle_max`. Stalled: the client has not read an
+    /// Returns whether the connection is in use, idle or stalled. Idle: no request has been open for `max_idle`. Stalled: the client has not read an
     /// answer in time.
-    pub(crate) fn condition(&self, idle_max: Duration) -> Condition {
+    pub(crate) fn condition(&self, max_idle: Duration) -> Condition {
         let (state, now) = (self.state(), Instant::now());
         if state.open.values().flatten().any(|data| now.duration_since(data.since) >= data.timeout) {
             Condition::Unread
-        } else if state.open.is_empty() && now.duration_since(state.idle_since) >= idle_max {
+        } else if state.open.is_empty() && now.duration_since(state.idle_since) >= max_idle {
             Condition::Idle
         } else {
             Condition::Used

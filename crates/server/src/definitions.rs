@@ -194,14 +194,14 @@ fn became_new(defined: &Defined) -> Result<bool, Failure> {
             format!("`migrate.states` renames {state:?}, which is not a state of version {version}"),
             format!("`quorate machine {machine} --version {version}` shows its states"),
         ),
-        DefineOutcome::LimitReached { definitions_max } => (
+        DefineOutcome::LimitReached { max_definitions } => (
             ProblemCode::LimitReached,
-            format!("the cluster keeps {definitions_max} definitions and no more"),
+            format!("the cluster keeps {max_definitions} definitions and no more"),
             "apply fewer versions".to_owned(),
         ),
-        DefineOutcome::Full { bytes_max } => (
+        DefineOutcome::Full { max_bytes } => (
             ProblemCode::LimitReached,
-            format!("instances and definitions take {bytes_max} bytes of memory, which is the limit"),
+            format!("instances and definitions take {max_bytes} bytes of memory, which is the limit"),
             "delete instances in final states: `retain` does this automatically".to_owned(),
         ),
         DefineOutcome::HashMismatch { .. } | DefineOutcome::Invalid => (

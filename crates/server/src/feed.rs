@@ -1,4 +1,4 @@
-//! Readers of the feed: `GET /v1/watch`, and the hooks.
+//! Readers of the feed: `GET /v1/watch`, and the webhooks.
 //!
 //! A reader first reads past events from the state machine, and then gets new events from the hub (`hub.rs`), a single task for all readers of this
 //! node. So readers that are up to date put no load on the state machine. A reader that is too slow for the hub reads from the state machine again.
@@ -7,7 +7,7 @@
 use quorate::ReadError;
 use quorate_api::feed::{Event, EventFilter, Place, Position};
 use quorate_api::problem::Fate;
-use quorate_machine::{Command, FEED_LEVEL, FeedEvent, FeedPage, Hash, HookChange, QueryError, Registry};
+use quorate_machine::{Command, FEED_LEVEL, FeedEvent, FeedPage, Hash, QueryError, Registry, WebhookChange};
 use tokio::sync::mpsc;
 
 use crate::app::App;
@@ -178,8 +178,8 @@ impl App {
 /// A command that changes nothing: a delivery report for version 0 of a webhook's settings. A real version is a log index and is never 0, so the
 /// report is ignored.
 fn command_without_effect() -> Command {
-    let change = HookChange::Report { generation: 0, place: Place::default(), error: None };
-    Command::Hook { name: "none".to_owned(), change }
+    let change = WebhookChange::Report { generation: 0, place: Place::default(), error: None };
+    Command::Webhook { name: "none".to_owned(), change }
 }
 
 /// The first four bytes of the SHA-256 over the cluster id and the start time of the change feed. Each position in the feed contains this number.
@@ -193,7 +193,7 @@ mod tests {
     use std::time::Duration;
 
     use quorate::Node;
-    use quorate_machine::{Command, HookChange, Limits, Registry};
+    use quorate_machine::{Command, Limits, Registry, WebhookChange};
 
     use super::{End, EventFilter, Reader};
     use crate::app::App;
@@ -209,17 +209,17 @@ mod tests {
     /// Regression test. The server starts the change feed with a dummy command, which uses the webhook name `none`. This command used to remove a
     /// real webhook with that name.
     #[tokio::test]
-    async fn the_command_that_starts_the_feed_changes_no_hook() {
+    async fn the_command_that_starts_the_feed_changes_no_webhook() {
         let guarded = Guarded::start(&[], 4).await;
         let node = &guarded.app.node;
-        let (url, filter) = ("http://hook.invalid/".to_owned(), EventFilter::default());
-        let change = HookChange::Set { url, filter, is_paused: true, cluster: 0, place: None };
-        node.propose(Command::Hook { name: "none".to_owned(), change }).await.unwrap();
-        let hook =
-            async || node.read(|registry: &Registry| registry.hooks().get("none").cloned()).await.unwrap();
-        let before = hook().await.expect("the hook was added");
+        let (url, filter) = ("http://webhook.invalid/".to_owned(), EventFilter::default());
+        let change = WebhookChange::Set { url, filter, is_paused: true, cluster: 0, place: None };
+        node.propose(Command::Webhook { name: "none".to_owned(), change }).await.unwrap();
+        let webhook =
+            async || node.read(|registry: &Registry| registry.webhooks().get("none").cloned()).await.unwrap();
+        let before = webhook().await.expect("the webhook was added");
         node.propose(super::command_without_effect()).await.unwrap();
-        assert_eq!(hook().await, Some(before));
+        assert_eq!(webhook().await, Some(before));
     }
 
     /// The change feed may evict events before the task that distributes them (`Hub`) has read them. The readers of the feed must still detect that
@@ -233,7 +233,7 @@ mod tests {
         config.replication.heartbeat = Duration::from_millis(10);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let limits = Limits { feed_bytes_max: 4_000, ..Limits::default() };
+        let limits = Limits { max_feed_bytes: 4_000, ..Limits::default() };
         let node = Node::builder(directory.path()).id(1).cluster(config.cluster.token.clone());
         let node = node.listen_on(listener).peers(vec![(1, peer)]).config(config.replication.clone());
         let node = node.start(Registry::with_limits(limits)).await.unwrap();

@@ -33,7 +33,7 @@ use tonic_prost::ProstCodec;
 use tower::{ServiceExt, service_fn};
 
 use crate::access::Identity;
-use crate::admission::PUBLIC_BODY_BYTES_MAX;
+use crate::admission::MAX_PUBLIC_BODY_BYTES;
 use crate::app::App;
 use crate::call::{Call, overloaded};
 use crate::connection::{Connection, Held};
@@ -104,7 +104,7 @@ impl Rpc {
     fn limits(&self, app: &App) -> MessageLimits {
         let is_small = matches!(self, Rpc::HealthCheck | Rpc::HealthWatch | Rpc::Reflection);
         MessageLimits {
-            max_bytes: if is_small { PUBLIC_BODY_BYTES_MAX } else { app.limits.body_bytes_max },
+            max_bytes: if is_small { MAX_PUBLIC_BODY_BYTES } else { app.limits.max_body_bytes },
             timeout: app.timeouts.body,
             is_client_stream: matches!(self, Rpc::ProposeAll | Rpc::Reflection),
         }
@@ -345,7 +345,7 @@ async fn propose_all(
 ) -> Result<tonic::Response<Stream<Outcome>>, Status> {
     let (mut intake, answers) =
         lines(&app, &call, interrupt.clone()).map_err(|failure| status(&failure.into_problem()))?;
-    let (sender, received) = mpsc::channel(STREAM_LEN_MAX);
+    let (sender, received) = mpsc::channel(MAX_STREAM_LEN);
     // The two tasks spawned below cannot leak: both end when the client's connection closes.
     let (failed, failure) = oneshot::channel();
     tokio::spawn(boxed(async move {
@@ -408,7 +408,7 @@ async fn watch(
         serde_json::from_value(Value::Object(fields)).map_err(|error| Status::internal(error.to_string()))?;
     let place = app.place(from).await.map_err(|failure| status(&failure.into_problem()))?;
     let mut reader = Reader::new(&app, filter, place);
-    let (sender, received) = mpsc::channel::<(Result<DynamicMessage, Status>, Held)>(WATCH_LEN_MAX);
+    let (sender, received) = mpsc::channel::<(Result<DynamicMessage, Status>, Held)>(MAX_WATCH_LEN);
     let send = async move {
         loop {
             let event = tokio::select! {
@@ -462,7 +462,7 @@ pub(crate) fn status(problem: &Problem) -> Status {
         400..=499 => Code::InvalidArgument,
         _ => Code::Internal,
     };
-    let faults = problem.faults.iter().take(STATUS_FAULTS_MAX);
+    let faults = problem.faults.iter().take(MAX_STATUS_FAULTS);
     let faults: String = faults.map(|fault| format!("; {}: {:.200}", fault.path, fault.message)).collect();
     let mut status = Status::new(code, format!("{}{faults}; {}", problem.detail, problem.hint));
     let word = |value: Result<Value, serde_json::Error>| plain(value.ok());
@@ -476,7 +476,7 @@ pub(crate) fn status(problem: &Problem) -> Status {
 }
 
 /// The errors of a definition that a status message lists. Clients limit the size of metadata, often to 8 KiB.
-const STATUS_FAULTS_MAX: usize = 5;
+const MAX_STATUS_FAULTS: usize = 5;
 
 /// Converts a protobuf message into the JSON fields of the HTTP interface.
 fn to_json(message: &DynamicMessage) -> Result<Map<String, Value>, Status> {
@@ -575,9 +575,9 @@ impl Decoder for DynamicCodec {
 }
 
 /// The maximum number of outcomes that a batch buffers for the client.
-const STREAM_LEN_MAX: usize = 256;
+const MAX_STREAM_LEN: usize = 256;
 /// The maximum number of events that a watch buffers for the client.
-const WATCH_LEN_MAX: usize = 16;
+const MAX_WATCH_LEN: usize = 16;
 /// The memory of tonic's encode and decode buffers, which a stream keeps while it is open.
 const STREAM_BUFFER_BYTES: usize = 16 << 10;
 
@@ -880,11 +880,11 @@ mod tests {
     /// If `QUORATE_PROTO_UPDATE` is set, this test regenerates `quorate.bin` from `quorate.proto`. `cargo xtask proto` runs the test in that way.
     #[test]
     fn the_descriptor_is_that_of_the_source() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
-        let mut compiler = protox::Compiler::new([&folder]).unwrap();
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
+        let mut compiler = protox::Compiler::new([&directory]).unwrap();
         let compiled =
             compiler.include_imports(true).open_file("quorate.proto").unwrap().encode_file_descriptor_set();
-        let file = folder.join("quorate.bin");
+        let file = directory.join("quorate.bin");
         if std::env::var_os("QUORATE_PROTO_UPDATE").is_some() {
             std::fs::write(&file, &compiled).unwrap();
         }

@@ -60,7 +60,7 @@ impl Hub {
         node: &Node<Registry>,
         filter: &EventFilter,
     ) -> mpsc::Receiver<News> {
-        let (news, received) = mpsc::channel(NEWS_LEN_MAX);
+        let (news, received) = mpsc::channel(MAX_NEWS_LEN);
         let subscription = Subscription { filter: filter.clone(), is_told: false, news };
         let mut readers = self.readers();
         match (&filter.machine, &filter.id) {
@@ -164,7 +164,7 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
 }
 
 /// The maximum number of feed events that can wait in the queue of one reader.
-const NEWS_LEN_MAX: usize = 256;
+const MAX_NEWS_LEN: usize = 256;
 /// The maximum number of events that one read returns.
 pub(crate) const PAGE_LEN: usize = 1_000;
 /// The pause between two reads of the feed, so that events are read in batches.

@@ -5,7 +5,7 @@
 //! - the server shuts down (`stopping`),
 //! - the caller is revoked or its roles change (`unauthenticated`),
 //! - the node is removed from the cluster (`removed`), or
-//! - no leader has confirmed the node's state for [`UNCONFIRMED_MAX`] (`no_leader`).
+//! - no leader has confirmed the node's state for [`MAX_UNCONFIRMED`] (`no_leader`).
 //!
 //! One task watches for all requests, so the check does not depend on the client reading. It reads the principals linearizably, which also shows
 //! that the node has a leader and keeps up with it. A node that cannot do so might miss a revocation, so one deadline covers both.
@@ -144,16 +144,16 @@ async fn keep_expiring(app: &App, confirmed: Instant) -> std::convert::Infallibl
 /// Interrupts the requests that this node can no longer serve. `confirmed` is the last time at which its state was known to be current.
 fn expire(app: &App, confirmed: Instant) {
     let is_removed = app.node.inspect(|status| status.removed);
-    if !is_removed && confirmed.elapsed() < UNCONFIRMED_MAX {
+    if !is_removed && confirmed.elapsed() < MAX_UNCONFIRMED {
         return;
     }
     for request in app.interrupts.active() {
         if is_removed {
             request.fire(Failure::read(&ReadError::Removed).into_problem());
-        } else if request.0.since.elapsed() >= UNCONFIRMED_MAX {
+        } else if request.0.since.elapsed() >= MAX_UNCONFIRMED {
             request.fire(Problem::new(
                 ProblemCode::NoLeader,
-                format!("this node has had no leader, or has not caught up with it, for {UNCONFIRMED_MAX:?}"),
+                format!("this node has had no leader, or has not caught up with it, for {MAX_UNCONFIRMED:?}"),
                 "try another node; `GET /v1/cluster` shows which nodes are reachable",
             ));
         }
@@ -175,10 +175,10 @@ fn check_callers(app: &App, table: &Principals, has_changed: bool, as_of: Instan
 }
 
 /// How long requests outlive the last confirmation by a leader. An ordinary election takes much less.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(5);
+const MAX_UNCONFIRMED: Duration = Duration::from_secs(5);
 /// The pause between two confirmations, and so the usual delay of a revocation.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
-/// A confirmation that takes longer is started again, so that a lost one does not use up [`UNCONFIRMED_MAX`].
+/// A confirmation that takes longer is started again, so that a lost one does not use up [`MAX_UNCONFIRMED`].
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the deadline is checked while a confirmation is outstanding.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -19,7 +19,7 @@
 //! - `interrupt.rs`: ends requests that wait or stream
 //! - `accept.rs`, `server.rs`: connections, start and stop
 //! - `lines.rs`, `stream.rs`: batches of proposals, streamed answers
-//! - `feed.rs`, `hub.rs`, `hooks.rs`: the change feed and hooks
+//! - `feed.rs`, `hub.rs`, `webhooks.rs`: the change feed and webhooks
 //! - `proto.rs`, `grpc.rs`, `grpc_body.rs`: gRPC
 //! - `openapi.rs`: the OpenAPI document
 //! - `config.rs`, `settings.rs`: settings
@@ -44,7 +44,6 @@ mod discovery;
 mod feed;
 mod grpc;
 mod grpc_body;
-mod hooks;
 mod hub;
 mod instances;
 mod interrupt;
@@ -78,10 +77,11 @@ mod ui;
 mod waiting;
 mod watch;
 mod webhook_health;
+mod webhooks;
 
 pub use config::{
-    ClusterSettings, ConfigError, DumpedSetting, HookSettings, LimitSettings, ListenSettings, LogFormat,
-    MemberSettings, NodeSettings, Origin, Override, ServerConfig, TimeoutSettings, TraceSettings,
+    ClusterSettings, ConfigError, DumpedSetting, LimitSettings, ListenSettings, LogFormat, MemberSettings,
+    NodeSettings, Origin, Override, ServerConfig, TimeoutSettings, TraceSettings, WebhookSettings,
 };
 pub use log::start_log;
 pub use server::{Listeners, RunningServer, Server, StartError};

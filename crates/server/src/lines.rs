@@ -88,7 +88,7 @@ type Sent = Result<Submitted, ProposeError>;
 
 /// Creates the input side and the output side of a batch request. Once `interrupt` fires, no further line is proposed.
 pub(crate) fn lines(app: &App, call: &Call, interrupt: Interrupt) -> Result<(Intake, Answers), Failure> {
-    let (slots, taken) = mpsc::channel(LINES_OPEN_MAX);
+    let (slots, taken) = mpsc::channel(MAX_LINES_OPEN);
     let lanes = Arc::new(Lanes {
         app: app.clone(),
         timeout: call.timeout()?,
@@ -308,4 +308,4 @@ fn answer(app: &App, proposed: Result<Proposed<Reply>, ProposeError>) -> BatchAn
 /// How long an interrupted batch waits for its proposals in flight. They usually commit at once, which spares the client an unknown outcome.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of unanswered lines in one batch request.
-const LINES_OPEN_MAX: usize = 4_096;
+const MAX_LINES_OPEN: usize = 4_096;

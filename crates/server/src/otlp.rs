@@ -64,7 +64,7 @@ impl Export {
                 due = Instant::now() + BATCH_TIME;
             }
             let is_last = received == Err(RecvError::Closed);
-            if !batch.is_empty() && (is_last || batch.len() >= BATCH_LEN_MAX || Instant::now() >= due) {
+            if !batch.is_empty() && (is_last || batch.len() >= MAX_BATCH_LEN || Instant::now() >= due) {
                 let spans = std::mem::take(&mut batch);
                 let count = spans.len() as u64;
                 let sent = timeout(SEND_TIMEOUT, self.send(spans)).await;
@@ -211,7 +211,7 @@ fn nanos(time: SystemTime) -> String {
 const KIND_INTERNAL: u8 = 1;
 const KIND_SERVER: u8 = 2;
 /// A batch of spans is sent to the OpenTelemetry collector when it has this many spans, or after `BATCH_TIME`.
-const BATCH_LEN_MAX: usize = 512;
+const MAX_BATCH_LEN: usize = 512;
 const BATCH_TIME: Duration = Duration::from_millis(500);
 /// The timeout for sending one batch of spans to the collector.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);

@@ -131,8 +131,8 @@ async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> R
         TableOutcome::Unknown => {
             return Err(refused(format!("there is no principal {name}"), "`quorate token list` lists all"));
         }
-        TableOutcome::LimitReached { len_max } => {
-            let detail = format!("there are {len_max} principals, and no more are allowed");
+        TableOutcome::LimitReached { max_len } => {
+            let detail = format!("there are {max_len} principals, and no more are allowed");
             return Err(Failure::new(ProblemCode::LimitReached, detail, "revoke those that are not used"));
         }
         TableOutcome::NoOperator => {

@@ -142,7 +142,7 @@ fn check_disk(app: &App) -> HealthCheck {
         "{waiting} entries wait for the disk, 99% of the fsyncs take up to {} µs",
         status.fsync_p99_us
     );
-    check("disk", waiting <= UNPERSISTED_LEN_MAX, detail)
+    check("disk", waiting <= MAX_UNPERSISTED_LEN, detail)
 }
 
 /// Checks that all damage on the disk is repaired. Until then the state of this node may be old or missing.
@@ -168,4 +168,4 @@ fn check(name: &str, ok: bool, detail: impl Into<String>) -> HealthCheck {
 /// How long a health check or `GET /metrics` waits for the node to respond.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The node is not ready if more entries than this wait for the disk.
-const UNPERSISTED_LEN_MAX: u64 = 100_000;
+const MAX_UNPERSISTED_LEN: u64 = 100_000;

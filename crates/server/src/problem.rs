@@ -334,7 +334,7 @@ mod tests {
                 ProposeError::Overloaded,
                 ProposeError::DiskFull,
                 ProposeError::Removed,
-                ProposeError::TooLarge { bytes: 2, bytes_max: 1 },
+                ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
                 ProposeError::KeyReused,
                 ProposeError::Malformed("no".into()),
                 ProposeError::Stopped { sent: false },

@@ -14,8 +14,8 @@ use crate::app::App;
 use crate::call::Call;
 use crate::problem::{Failure, json};
 use crate::{
-    backup, batches, cluster, definitions, hooks, instances, log, migration, openapi, principals, probes,
-    proposals, steering, take, transactions, ui, watch,
+    backup, batches, cluster, definitions, instances, log, migration, openapi, principals, probes, proposals,
+    steering, take, transactions, ui, watch, webhooks,
 };
 
 /// One HTTP route: method, path pattern, description, required role and handler.
@@ -280,24 +280,24 @@ static ROUTES: &[Route] = &[
     },
     Route {
         method: "GET",
-        path: "/v1/hooks",
-        does: "list the hooks with their positions and errors",
+        path: "/v1/webhooks",
+        does: "list the webhooks with their positions and errors",
         needs: Some(Role::Operator),
-        handler: Whole(|app, call| Box::pin(hooks::list(app, call))),
+        handler: Whole(|app, call| Box::pin(webhooks::list(app, call))),
     },
     Route {
         method: "PUT",
-        path: "/v1/hooks/{name}",
-        does: "add, change, pause, resume or move a hook: an address that gets events",
+        path: "/v1/webhooks/{name}",
+        does: "add, change, pause, resume or move a webhook: an address that gets events",
         needs: Some(Role::Operator),
-        handler: Whole(|app, call| Box::pin(hooks::set(app, call))),
+        handler: Whole(|app, call| Box::pin(webhooks::set(app, call))),
     },
     Route {
         method: "DELETE",
-        path: "/v1/hooks/{name}",
-        does: "delete a hook",
+        path: "/v1/webhooks/{name}",
+        does: "delete a webhook",
         needs: Some(Role::Operator),
-        handler: Whole(|app, call| Box::pin(hooks::remove(app, call))),
+        handler: Whole(|app, call| Box::pin(webhooks::remove(app, call))),
     },
     Route {
         method: "PUT",
@@ -468,7 +468,7 @@ pub(crate) mod tests {
         operator POST /v1/cluster/members/{node}/promote, DELETE /v1/cluster/members/{node},
         operator GET /v1/principals, PUT /v1/principals/{name}, DELETE /v1/principals/{name},
         operator PUT /v1/principals/{name}/key, DELETE /v1/principals/{name}/key,
-        operator GET /v1/hooks, PUT /v1/hooks/{name}, DELETE /v1/hooks/{name}";
+        operator GET /v1/webhooks, PUT /v1/webhooks/{name}, DELETE /v1/webhooks/{name}";
 
     /// All routes with their methods.
     pub(crate) fn names() -> Vec<String> {
@@ -504,7 +504,7 @@ pub(crate) mod tests {
             config.replication.segment_bytes = 4 << 20;
             config.replication.election_timeout = Duration::from_millis(50);
             config.replication.heartbeat = Duration::from_millis(10);
-            config.replication.feature_level_max = Some(level);
+            config.replication.max_feature_level = Some(level);
             let server = Server::start(config.clone()).await.unwrap();
             server.node().wait(|status| status.feature_level == u64::from(level)).await.unwrap();
             for (number, grant) in grants.iter().enumerate() {

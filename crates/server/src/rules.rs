@@ -35,7 +35,7 @@ impl Rules {
             audit,
             started: Instant::now(),
             confirmed_ms,
-            lookups: Semaphore::new(LOOKUPS_MAX),
+            lookups: Semaphore::new(MAX_LOOKUPS),
         }
     }
 }
@@ -89,7 +89,7 @@ fn host(authority: &str) -> String {
 }
 
 /// An eighth of the reads that a node accepts.
-const LOOKUPS_MAX: usize = 4_096;
+const MAX_LOOKUPS: usize = 4_096;
 
 #[cfg(test)]
 mod tests {

@@ -7,7 +7,7 @@
 //! 1. The server accepts no more connections, and ends the requests that wait or stream.
 //! 2. If the node is the leader, it hands the leadership over (at most an election timeout), so that clients do not wait for an election.
 //! 3. Open requests are finished (at most `timeouts.shutdown`) while the node still runs, so that every request gets its answer.
-//! 4. The node finishes its writes and stops. The data folder is free again.
+//! 4. The node finishes its writes and stops. The data directory is free again.
 //!
 //! If the node fails (a broken disk, a bug), the server stops too. [`RunningServer::failed`] returns the reason.
 
@@ -28,7 +28,7 @@ use crate::app::App;
 use crate::config::{ConfigError, ServerConfig};
 use crate::connection_limit::fit_to_open_files;
 use crate::task::boxed;
-use crate::{discovery, hooks};
+use crate::{discovery, webhooks};
 
 /// The entry point of this crate: call `Server::start` to run a Quorate node with its HTTP API.
 pub struct Server;
@@ -73,7 +73,7 @@ pub enum StartError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The node does not start. For example, its data folder is in use, not writable, damaged, or belongs to another cluster.
+    /// The node does not start. For example, its data directory is in use, not writable, damaged, or belongs to another cluster.
     #[error("{0}")]
     Node(#[from] quorate::StartError),
 }
@@ -114,7 +114,7 @@ impl Server {
             );
         }
         let tls = config.tls().map_err(|error| faults.push(format!("tls.certs: {error}"))).ok().flatten();
-        let max_connections = fit_to_open_files(config.limits.connections_len_max);
+        let max_connections = fit_to_open_files(config.limits.max_connections_len);
         let max_connections = max_connections.map_err(|error| faults.push(error)).unwrap_or_default();
         if !faults.is_empty() {
             return Err(StartError::Config(ConfigError { faults }));
@@ -139,7 +139,7 @@ impl Server {
         #[cfg(not(feature = "otlp"))]
         let export = None;
         let (stopping, connections) = (app.stopping.clone(), TaskTracker::new());
-        let deliveries = (hooks::run(app.clone()), stopping.clone());
+        let deliveries = (webhooks::run(app.clone()), stopping.clone());
         tokio::spawn(boxed(async move {
             deliveries.1.run_until_cancelled(deliveries.0).await;
         }));
@@ -194,7 +194,7 @@ impl RunningServer {
         self.node.stopped().await
     }
 
-    /// Stops the server gracefully: hands the leadership over, finishes open requests and stops the node. Returns when the data folder is free.
+    /// Stops the server gracefully: hands the leadership over, finishes open requests and stops the node. Returns when the data directory is free.
     pub async fn shutdown(self) {
         self.stopping.cancel();
         self.node.hand_over().await;

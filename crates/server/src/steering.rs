@@ -29,7 +29,7 @@ pub(crate) async fn transfer(app: App, call: Call) -> Result<Response, Failure> 
 /// `POST /v1/cluster/members`: adds a node. It becomes a voter when it has caught up.
 pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
-    let AddMember { id, peer, voter, replaces, feature_level_max, engine_level_max } = call.json()?;
+    let AddMember { id, peer, voter, replaces, max_feature_level, max_engine_level } = call.json()?;
     let reachable = host_and_port(&peer).and_then(|(_, port)| match port {
         0 => Err("port 0 means any free port, so no member can connect to it".to_owned()),
         _ => Ok(()),
@@ -41,11 +41,11 @@ pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
         )
     })?;
     let adding = async {
-        match feature_level_max {
+        match max_feature_level {
             Some(machine) => {
                 let number = |level| u16::try_from(level).unwrap_or(u16::MAX);
                 let understood =
-                    Level { engine: number(engine_level_max.unwrap_or(1)), machine: number(machine) };
+                    Level { engine: number(max_engine_level.unwrap_or(1)), machine: number(machine) };
                 app.node.join_member(peer, id, voter, replaces, understood).await
             }
             None => app.node.add_member(peer, id, voter, replaces).await,

@@ -21,7 +21,7 @@ use crate::translate;
 /// Handles `POST /v1/machines/{machine}/take`.
 pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["after", "timeout", "wait"])?;
-    let wait = call.duration("wait")?.unwrap_or_default().min(crate::call::TIMEOUT_MAX);
+    let wait = call.duration("wait")?.unwrap_or_default().min(crate::call::MAX_TIMEOUT);
     let until = Instant::now() + wait;
     let machine = call.path("machine");
     let quorate_api::take::Take { state, event, condition, data } = call.json()?;

@@ -91,8 +91,8 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     pub(crate) fn new(settings: TraceSettings) -> Tracer {
-        let spans_len_max = if settings.endpoint.is_some() { SPANS_LEN_MAX } else { 1 };
-        Tracer { settings, untraced: AtomicU64::new(0), spans: broadcast::Sender::new(spans_len_max) }
+        let max_spans_len = if settings.endpoint.is_some() { MAX_SPANS_LEN } else { 1 };
+        Tracer { settings, untraced: AtomicU64::new(0), spans: broadcast::Sender::new(max_spans_len) }
     }
 
     /// Subscribes to the request spans that should be exported to the trace collector. The receiver gets only spans that end after this call.
@@ -143,12 +143,12 @@ impl Tracer {
     }
 }
 
-/// The entries of the request's W3C `baggage` headers that fit into `BAGGAGE_BYTES_MAX`.
+/// The entries of the request's W3C `baggage` headers that fit into `MAX_BAGGAGE_BYTES`.
 fn baggage(headers: &HeaderMap) -> Option<String> {
     let values = headers.get_all(BAGGAGE).iter().filter_map(|value| value.to_str().ok());
     let mut kept = String::new();
     for member in values.flat_map(|value| value.split(',')).map(str::trim) {
-        if member.contains('=') && kept.len() + member.len() < BAGGAGE_BYTES_MAX {
+        if member.contains('=') && kept.len() + member.len() < MAX_BAGGAGE_BYTES {
             kept.extend([if kept.is_empty() { "" } else { "," }, member]);
         }
     }
@@ -163,9 +163,9 @@ pub(crate) fn random_id<const BYTES: usize>() -> Option<String> {
 }
 
 /// The maximum size of a request's W3C baggage, in bytes. The baggage is stored in the Raft log with the command.
-const BAGGAGE_BYTES_MAX: usize = 960;
+const MAX_BAGGAGE_BYTES: usize = 960;
 /// How many spans may wait for the export.
-const SPANS_LEN_MAX: usize = 1_024;
+const MAX_SPANS_LEN: usize = 1_024;
 
 #[cfg(test)]
 mod tests {

@@ -35,7 +35,7 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     })?;
     let interrupt = Interrupt::register(&app, &call)?;
     let reader = Reader::new(&app, filter, interrupt.guard(app.place(from)).await??);
-    let (sender, parts) = mpsc::channel(PARTS_LEN_MAX);
+    let (sender, parts) = mpsc::channel(MAX_PARTS_LEN);
     let (exchange, patience) = (Some(call.connection.begin()), app.timeouts.answer);
     let (caller, held) = (call.caller.clone(), call.connection.hold());
     // The spawned task cannot leak: when the connection closes, the task's next send fails and it returns.
@@ -117,6 +117,6 @@ pub(crate) fn problem(end: &End) -> Problem {
 /// The interval at which a client is sent its current feed position, even without new events.
 const BEAT: Duration = Duration::from_secs(5);
 /// The maximum number of response chunks that are buffered for the client.
-const PARTS_LEN_MAX: usize = 1;
+const MAX_PARTS_LEN: usize = 1;
 /// Buffered events are sent when they reach this size in bytes, even if more events are ready.
 const PART_BYTES: usize = 32 << 10;

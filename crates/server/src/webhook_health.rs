@@ -11,45 +11,45 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_api::cluster::FailingWebhook;
-use quorate_api::hooks::{HookState, HookStatus};
+use quorate_api::webhooks::{WebhookState, WebhookStatus};
 
 use crate::app::App;
-use crate::hooks;
+use crate::webhooks;
 
 /// The webhooks in this node's state. Needs no leader. `None` if the node does not answer within `timeout`.
-pub(crate) async fn read(app: &App, timeout: Duration) -> Option<Vec<HookStatus>> {
+pub(crate) async fn read(app: &App, timeout: Duration) -> Option<Vec<WebhookStatus>> {
     let read = async {
         let word = app.feed_word().await;
-        Some(hooks::statuses(app, app.node.read_stale(hooks::progress).await.ok()?.value, word))
+        Some(webhooks::statuses(app, app.node.read_stale(webhooks::progress).await.ok()?.value, word))
     };
     tokio::time::timeout(timeout, read).await.ok()?
 }
 
 /// The webhooks that should get events and do not.
-pub(crate) fn failing(webhooks: Vec<HookStatus>) -> Vec<FailingWebhook> {
+pub(crate) fn failing(webhooks: Vec<WebhookStatus>) -> Vec<FailingWebhook> {
     let failing = webhooks.into_iter().filter(is_failing);
-    failing.map(|HookStatus { name, state, lag, .. }| FailingWebhook { name, state, lag }).collect()
+    failing.map(|WebhookStatus { name, state, lag, .. }| FailingWebhook { name, state, lag }).collect()
 }
 
-fn is_failing(webhook: &HookStatus) -> bool {
+fn is_failing(webhook: &WebhookStatus) -> bool {
     match webhook.state {
-        HookState::Active => webhook.error.is_some(),
-        HookState::Paused => false,
-        HookState::Restored | HookState::Compacted => true,
+        WebhookState::Active => webhook.error.is_some(),
+        WebhookState::Paused => false,
+        WebhookState::Restored | WebhookState::Compacted => true,
     }
 }
 
 /// The webhook metrics. The gauges are built from a list, so that a deleted webhook leaves no series behind.
 #[derive(Debug, Default)]
 pub(crate) struct WebhookMetrics {
-    webhooks: Mutex<Vec<HookStatus>>,
+    webhooks: Mutex<Vec<WebhookStatus>>,
     delivered: AtomicU64,
     failed: AtomicU64,
 }
 
 impl WebhookMetrics {
     /// Replaces the webhooks that the gauges describe.
-    pub(crate) fn update(&self, webhooks: Vec<HookStatus>) {
+    pub(crate) fn update(&self, webhooks: Vec<WebhookStatus>) {
         *self.webhooks.lock().unwrap_or_else(PoisonError::into_inner) = webhooks;
     }
 
@@ -62,7 +62,7 @@ impl WebhookMetrics {
 
 impl Collector for WebhookMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        type Read = fn(&HookStatus) -> i64;
+        type Read = fn(&WebhookStatus) -> i64;
         let gauges: [(&str, &str, Read); 2] = [
             (
                 "quorate_webhook_failing",

@@ -30,14 +30,14 @@ async function feed(signal, repeat) {
   });
 }
 
-async function hooks(signal, repeat) {
+async function webhooks(signal, repeat) {
   const list = make("div");
-  main.replaceChildren(make("h1", {}, "Hooks"), section("Addresses that get all changes", list));
+  main.replaceChildren(make("h1", {}, "Webhooks"), section("Addresses that get all changes", list));
   await repeat(signal, 2000, async () => {
-    const page = await ask("/v1/hooks");
-    const rows = page.hooks.map((hook) => [hook.name, hook.state, number(hook.lag), hook.url, hook.error && make("span", { class: "bad" }, hook.error)]);
-    put(list, table(["Name", "State", "#Behind", "Address", "Last error"], rows, "There is no hook."),
-      make("p", { class: "hint" }, "Add one with ", make("code", {}, "quorate hooks set NAME URL"), "."));
+    const page = await ask("/v1/webhooks");
+    const rows = page.webhooks.map((webhook) => [webhook.name, webhook.state, number(webhook.lag), webhook.url, webhook.error && make("span", { class: "bad" }, webhook.error)]);
+    put(list, table(["Name", "State", "#Behind", "Address", "Last error"], rows, "There is no webhook."),
+      make("p", { class: "hint" }, "Add one with ", make("code", {}, "quorate webhooks set NAME URL"), "."));
   });
 }
 
@@ -67,7 +67,7 @@ function decoded(text) {
   }
 }
 
-const views = { "": cluster, machines, machine, instance, feed, hooks };
+const views = { "": cluster, machines, machine, instance, feed, webhooks };
 let shown = new AbortController();
 
 function navigate() {

@@ -60,10 +60,10 @@ impl Page {
     /// An error message if the description of the bug (the story) is missing or too short.
     pub fn lacks(&self) -> Option<String> {
         let words = self.story.split_whitespace().count();
-        (words < STORY_WORDS_MIN).then(|| {
+        (words < MIN_STORY_WORDS).then(|| {
             format!(
                 "{} has no story: a seed alone says nothing in a year, and means another run after the next change of the \
-                 simulator. Tell it below the line `story:`, in whole sentences and without a hash in front ({STORY_WORDS_MIN} \
+                 simulator. Tell it below the line `story:`, in whole sentences and without a hash in front ({MIN_STORY_WORDS} \
                  words at least): what happened, which part was wrong, what mended it, which test or golden script holds it now. \
                  Begin with `{}`. If the run failed only because of a change that you never committed, delete the file.",
                 self.path.display(),
@@ -82,7 +82,7 @@ pub fn new_page(recipe: &Recipe, ended: &Ended, commit: &str, date: &str) -> Str
     };
     let rule = ended.rule().lines().next().unwrap_or_default();
     let mut text = format!("run {recipe}\nbroke {kind}: {rule}\ncommit {commit}\ndate {date}\n");
-    for line in ended.story().lines().take(WHAT_LINES_MAX) {
+    for line in ended.story().lines().take(MAX_WHAT_LINES) {
         text.push_str(&format!("# {line}\n"));
     }
     text.push_str(&format!(
@@ -109,21 +109,21 @@ pub fn file_name(recipe: &Recipe) -> String {
         name.push_str(if name.is_empty() { "" } else { "-" });
         name.push_str(part);
     }
-    name.truncate(FILE_NAME_LEN_MAX);
+    name.truncate(MAX_FILE_NAME_LEN);
     name + ".txt"
 }
 
-/// Reads all corpus files of a folder, sorted by name. A missing folder counts as empty.
+/// Reads all corpus files of a directory, sorted by name. A missing directory counts as empty.
 ///
 /// # Errors
-/// When the folder or one of its files cannot be read, or a file is invalid.
-pub fn read(folder: &Path) -> Result<Vec<Page>, String> {
-    if !folder.exists() {
+/// When the directory or one of its files cannot be read, or a file is invalid.
+pub fn read(directory: &Path) -> Result<Vec<Page>, String> {
+    if !directory.exists() {
         return Ok(Vec::new());
     }
-    let failed = |error| format!("{}: {error}", folder.display());
+    let failed = |error| format!("{}: {error}", directory.display());
     let mut paths: Vec<PathBuf> = Vec::new();
-    for entry in fs::read_dir(folder).map_err(failed)? {
+    for entry in fs::read_dir(directory).map_err(failed)? {
         paths.push(entry.map_err(failed)?.path());
     }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
@@ -135,8 +135,8 @@ pub fn read(folder: &Path) -> Result<Vec<Page>, String> {
     paths.iter().map(page).collect()
 }
 
-/// The default folder of the corpus (the saved runs that once failed): `corpus` in this crate's source folder.
-pub fn default_folder() -> PathBuf {
+/// The default directory of the corpus (the saved runs that once failed): `corpus` in this crate's source directory.
+pub fn default_directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
 
@@ -161,6 +161,6 @@ pub fn date(days: u64) -> String {
 }
 
 /// The minimum number of words in the description of a bug, its fix and its test.
-const STORY_WORDS_MIN: usize = 12;
-const WHAT_LINES_MAX: usize = 20;
-const FILE_NAME_LEN_MAX: usize = 100;
+const MIN_STORY_WORDS: usize = 12;
+const MAX_WHAT_LINES: usize = 20;
+const MAX_FILE_NAME_LEN: usize = 100;

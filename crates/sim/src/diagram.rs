@@ -63,14 +63,14 @@ impl Diagram {
     }
 
     fn push(&mut self, at_us: u64, step: Step) {
-        if self.steps.len() == STEPS_LEN_MAX {
+        if self.steps.len() == MAX_STEPS_LEN {
             self.steps.pop_front();
         }
         self.steps.push_back((at_us, step));
     }
 
-    /// Draws the newest `rows_max` rows for `nodes` initial nodes and the nodes that joined. Long sequences of heartbeats are collapsed.
-    pub fn draw(&self, nodes: usize, rows_max: usize) -> Vec<String> {
+    /// Draws the newest `max_rows` rows for `nodes` initial nodes and the nodes that joined. Long sequences of heartbeats are collapsed.
+    pub fn draw(&self, nodes: usize, max_rows: usize) -> Vec<String> {
         let highest = self.steps.iter().filter_map(|(_, step)| match step {
             Step::Node { node, .. } => Some(*node),
             Step::Message { from, to, .. } => Some(*from.max(to)),
@@ -90,15 +90,15 @@ impl Diagram {
         }
         fold(&mut quiet, &mut rows, nodes);
         let mut drawn = vec![head(nodes)];
-        drawn.extend(rows.split_off(rows.len().saturating_sub(rows_max)));
+        drawn.extend(rows.split_off(rows.len().saturating_sub(max_rows)));
         drawn
     }
 }
 
 /// Moves the heartbeat rows in `quiet` to the end of `rows`. If there are many, a summary row replaces all but the newest.
 fn fold(quiet: &mut Vec<String>, rows: &mut Vec<String>, nodes: usize) {
-    if quiet.len() > QUIET_ROWS_MAX {
-        let folded = quiet.len() - QUIET_ROWS_MAX / 2;
+    if quiet.len() > MAX_QUIET_ROWS {
+        let folded = quiet.len() - MAX_QUIET_ROWS / 2;
         rows.push(format!("{:TIME_WIDTH$}{}  {folded} heartbeats and answers", "", lines(nodes)));
         quiet.drain(..folded);
     }
@@ -177,9 +177,9 @@ fn column(node: NodeId) -> usize {
 const COLUMN_WIDTH: usize = 22;
 const TIME_WIDTH: usize = 14;
 /// The maximum number of steps that the diagram keeps.
-const STEPS_LEN_MAX: usize = 4_000;
+const MAX_STEPS_LEN: usize = 4_000;
 /// The sequence diagram collapses consecutive heartbeat rows if there are more than this many.
-const QUIET_ROWS_MAX: usize = 6;
+const MAX_QUIET_ROWS: usize = 6;
 
 #[cfg(test)]
 mod tests {

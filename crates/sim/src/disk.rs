@@ -1,5 +1,5 @@
 //! The simulated disk. A crash keeps, loses or tears (at sector boundaries) each unsynced write independently of all other writes. The
-//! creation, renaming or removal of a file survives a crash only after a sync of its folder. Tests can make the disk return errors, run out
+//! creation, renaming or removal of a file survives a crash only after a sync of its directory. Tests can make the disk return errors, run out
 //! of space, flip bits, write to the wrong place, or report a sync that it did not do.
 
 use std::cell::RefCell;
@@ -59,7 +59,7 @@ struct State {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// The file creations, renames and removals whose folder is not synced yet. Invariant: applying them to `durable_names` in order gives `names`.
+    /// The file creations, renames and removals whose directory is not synced yet. Invariant: applying them to `durable_names` in order gives `names`.
     pending_names: Vec<(String, NameChange)>,
     locks: BTreeMap<String, Weak<()>>,
     /// The number of crashes of the disk so far. It is used to reject file handles that were opened before the last crash.
@@ -72,7 +72,7 @@ struct State {
     counts: BTreeMap<Fault, u64>,
 }
 
-/// The creation, renaming or removal of a file in one folder.
+/// The creation, renaming or removal of a file in one directory.
 #[derive(Clone, Debug)]
 enum NameChange {
     Insert { name: String, inode: usize },
@@ -258,9 +258,9 @@ impl Disk for SimDisk {
         let short = !bytes.is_empty() && state.faulty(Fault::ShortWrite);
         let (offset, bytes) = state.distort(file.inode, offset, bytes);
         if broken {
-            for (at, piece) in sectors(offset, &bytes) {
+            for (at, chunk) in sectors(offset, &bytes) {
                 if state.rng.chance(500) {
-                    state.inodes[file.inode].apply(Change::Write { offset: at, bytes: piece.to_vec() });
+                    state.inodes[file.inode].apply(Change::Write { offset: at, bytes: chunk.to_vec() });
                 }
             }
             return Err(failure());
@@ -322,18 +322,18 @@ impl Disk for SimDisk {
             return Err(failure());
         }
         let pending = std::mem::take(&mut state.pending_names);
-        for (folder, change) in pending {
-            if folder == name {
+        for (directory, change) in pending {
+            if directory == name {
                 change.apply(&mut state.durable_names);
             } else {
-                state.pending_names.push((folder, change));
+                state.pending_names.push((directory, change));
             }
         }
         Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        assert!(folder(from) == folder(to), "a file stays in its folder");
+        assert!(directory(from) == directory(to), "a file stays in its directory");
         let mut state = self.0.borrow_mut();
         state.change()?;
         let inode = state.inode_of(from)?;
@@ -353,7 +353,7 @@ impl Disk for SimDisk {
         let state = self.0.borrow();
         state.check_running()?;
         let prefix = if name.is_empty() { String::new() } else { format!("{name}/") };
-        // Names are sorted, so the files of one folder are adjacent.
+        // Names are sorted, so the files of one directory are adjacent.
         let from = state.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         let within = from.map_while(|(full, _)| full.strip_prefix(&prefix));
         Ok(within.filter(|rest| !rest.contains('/')).map(str::to_owned).collect())
@@ -498,7 +498,7 @@ impl State {
 
     fn rename(&mut self, change: NameChange) {
         change.apply(&mut self.names);
-        self.pending_names.push((change.folder().to_owned(), change));
+        self.pending_names.push((change.directory().to_owned(), change));
     }
 
     fn file(&self, inode: usize) -> SimFile {
@@ -511,10 +511,10 @@ impl State {
 }
 
 impl NameChange {
-    fn folder(&self) -> &str {
+    fn directory(&self) -> &str {
         match self {
-            NameChange::Insert { name, .. } | NameChange::Remove { name, .. } => folder(name),
-            NameChange::Rename { to, .. } => folder(to),
+            NameChange::Insert { name, .. } | NameChange::Remove { name, .. } => directory(name),
+            NameChange::Rename { to, .. } => directory(to),
         }
     }
 
@@ -539,8 +539,8 @@ fn take_away(names: &mut BTreeMap<String, usize>, name: &str, inode: usize) {
     }
 }
 
-fn folder(name: &str) -> &str {
-    name.rsplit_once('/').map_or("", |(folder, _)| folder)
+fn directory(name: &str) -> &str {
+    name.rsplit_once('/').map_or("", |(directory, _)| directory)
 }
 
 fn failure() -> io::Error {

@@ -130,17 +130,17 @@ pub enum Work {
         /// The snapshots that peers are fetching.
         keep: Vec<EntryId>,
     },
-    /// A piece of a snapshot is read for a peer.
-    ReadPiece {
-        /// The peer that requested the snapshot piece.
+    /// A chunk of a snapshot is read for a peer.
+    ReadChunk {
+        /// The peer that requested the snapshot chunk.
         to: NodeId,
         /// The last entry that the snapshot covers.
         last: EntryId,
-        /// The number of the requested piece within the snapshot.
-        piece: u64,
+        /// The number of the requested chunk within the snapshot.
+        chunk: u64,
     },
-    /// A received piece of a snapshot is stored.
-    StorePiece,
+    /// A received chunk of a snapshot is stored.
+    StoreChunk,
 }
 
 /// A request of the replica to read entries back from the log.
@@ -153,7 +153,7 @@ pub struct Fetch {
     /// The highest index to read.
     pub through: Index,
     /// The maximum total size of the entries to read, in bytes. The first entry is read even if it is larger.
-    pub bytes_max: usize,
+    pub max_bytes: usize,
 }
 
 /// One life of a node, from its start to its crash.

@@ -31,9 +31,9 @@ quorate-sim explore       every state of a cluster that starts empty, breadth fi
                           one of term 2 on a third, and the first leader leads again in term 3
   --unreduced             keeps messages that can do nothing any more
   --levels                tells how many states there are within so many steps, while it searches
-  --states-max N          stop after so many states (100,000,000)
+  --max-states N          stop after so many states (100,000,000)
   --planted BUG           with a known mistake in the core; with `--features planted` only
-  --bytes-max N           stop at so many bytes of memory (2147483648)
+  --max-bytes N           stop at so many bytes of memory (2147483648)
 
 exit codes: 0 all rules held in every state, 1 a limit was reached before that, 2 bad arguments, 11 a rule was broken";
 
@@ -98,7 +98,7 @@ fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
     let budgets = Budgets { proposals: 2, crashes: 1, ..Budgets::default() };
     let world = World::of_voters(3);
     let mut bounds = Bounds { world, start: Start::Empty, terms: 2, budgets, forgets_dead: true };
-    let mut limits = Limits { states_max: 100_000_000, bytes_max: 2 << 30 };
+    let mut limits = Limits { max_states: 100_000_000, max_bytes: 2 << 30 };
     let mut rest = options;
     while let Some((option, after)) = rest.split_first() {
         rest = after;
@@ -146,10 +146,10 @@ fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
             "--change" => allow(&mut bounds.world.changes, value)?,
             "--spares" => bounds.world.spares = value.parse().ok().filter(|spares| *spares <= 4)?,
             "--silences" => bounds.budgets.silences = value.parse().ok()?,
-            "--states-max" => limits.states_max = value.parse().ok()?,
+            "--max-states" => limits.max_states = value.parse().ok()?,
             #[cfg(feature = "planted")]
             "--planted" => quorate_raft::planted::plant(Some(crate::planted::named(value)?)),
-            "--bytes-max" => limits.bytes_max = value.parse().ok()?,
+            "--max-bytes" => limits.max_bytes = value.parse().ok()?,
             _ => return None,
         }
     }

@@ -285,7 +285,7 @@ impl Faults {
         }
         scene.members_change = true;
         let change = match self.rng.below(10) {
-            0..5 if scene.nodes.len() < NODES_MAX => {
+            0..5 if scene.nodes.len() < MAX_NODES => {
                 let node = self.new_node(scene, members);
                 let voter = self.rng.chance(700);
                 let replaces = if voter && self.rng.chance(300) { Some(self.pick(scene)) } else { None };
@@ -359,7 +359,7 @@ impl Faults {
         // A run with `profile.calm` stops a node only if no node lags behind. The leader may need all remaining nodes to commit without a pause.
         let committed = scene.checks.committed().0;
         let lags = scene.network.is_limited()
-            || members.keys().any(|node| scene.checks.applied(*node).0 + CALM_LAG_MAX < committed);
+            || members.keys().any(|node| scene.checks.applied(*node).0 + MAX_CALM_LAG < committed);
         if calm && (!all_run || hands_over || lags || members[&node].leads() || scene.now_us < WARM_US) {
             return false;
         }
@@ -628,6 +628,6 @@ const HOUR_MS: u64 = 3_600_000;
 const LARGE_BYTES: usize = 100;
 
 /// The maximum number of nodes in a run, including removed nodes.
-const NODES_MAX: usize = 9;
+const MAX_NODES: usize = 9;
 /// In a run with `profile.calm`, the simulator stops a follower only if every node is at most this many entries behind the commit index.
-const CALM_LAG_MAX: u64 = 100;
+const MAX_CALM_LAG: u64 = 100;

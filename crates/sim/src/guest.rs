@@ -134,7 +134,7 @@ impl Guest {
             wake_at_ms,
             reply: reply.clone(),
             state_hash: hash_bytes(HASH_START, &state),
-            state_shown: Bytes::copy_from_slice(&state[..state.len().min(STATE_SHOWN_BYTES_MAX)]),
+            state_shown: Bytes::copy_from_slice(&state[..state.len().min(MAX_STATE_SHOWN_BYTES)]),
             broken,
         });
         reply
@@ -173,4 +173,4 @@ impl fmt::Debug for Invitation {
 }
 
 /// How many bytes of a state a message shows at most.
-pub(crate) const STATE_SHOWN_BYTES_MAX: usize = 300;
+pub(crate) const MAX_STATE_SHOWN_BYTES: usize = 300;

@@ -31,7 +31,7 @@ pub(crate) fn judge_large(shape: Shape, from: u64, watch: impl Fn() -> u64) -> E
 
 fn timed(history: &History, watch: &impl Fn() -> u64) -> (Verdict, u64) {
     let begin = watch();
-    let (verdict, effort) = judge(history, STEPS_MAX);
+    let (verdict, effort) = judge(history, MAX_STEPS);
     let took = watch() - begin;
     let word = match &verdict {
         Verdict::Linearizable => "linearizable",
@@ -50,4 +50,4 @@ fn timed(history: &History, watch: &impl Fn() -> u64) -> (Verdict, u64) {
 const SEEDS: u64 = 10;
 
 /// The maximum number of steps of the linearizability search, for each object.
-const STEPS_MAX: u64 = 10_000_000;
+const MAX_STEPS: u64 = 10_000_000;

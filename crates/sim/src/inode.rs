@@ -136,9 +136,9 @@ impl Inode {
                     self.current.change(&change);
                 }
                 Change::Write { offset, bytes } if fate == 2 => {
-                    for (at, piece) in sectors(offset, &bytes) {
+                    for (at, chunk) in sectors(offset, &bytes) {
                         if rng.chance(500) {
-                            self.current.write(at, piece);
+                            self.current.write(at, chunk);
                         }
                     }
                 }
@@ -231,7 +231,7 @@ impl Contents {
         if offset == self.bytes.len() {
             if self.bytes.len() + written.len() > self.bytes.capacity() {
                 // A segment is preallocated and filled slowly. Reserve memory now to avoid many reallocations.
-                self.bytes.reserve(self.len.min(RESERVED_BYTES_MAX).saturating_sub(self.bytes.len()));
+                self.bytes.reserve(self.len.min(MAX_RESERVED_BYTES).saturating_sub(self.bytes.len()));
             }
             self.bytes.extend_from_slice(written);
             self.len = self.len.max(end);
@@ -255,19 +255,19 @@ impl Contents {
     }
 }
 
-/// Splits a write at sector boundaries. Returns each piece with its offset.
+/// Splits a write at sector boundaries. Returns each chunk with its offset.
 pub(crate) fn sectors(offset: usize, bytes: &[u8]) -> Vec<(usize, &[u8])> {
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     let (mut at, mut rest) = (offset, bytes);
     while !rest.is_empty() {
-        let (piece, after) = rest.split_at(rest.len().min(SECTOR - at % SECTOR));
-        pieces.push((at, piece));
-        (at, rest) = (at + piece.len(), after);
+        let (chunk, after) = rest.split_at(rest.len().min(SECTOR - at % SECTOR));
+        chunks.push((at, chunk));
+        (at, rest) = (at + chunk.len(), after);
     }
-    pieces
+    chunks
 }
 
 /// The maximum memory that is reserved in advance for a preallocated file, in bytes.
-const RESERVED_BYTES_MAX: usize = 64 << 10;
+const MAX_RESERVED_BYTES: usize = 64 << 10;
 /// The sector size in bytes. A disk writes a sector completely or not at all.
 pub(crate) const SECTOR: usize = 512;

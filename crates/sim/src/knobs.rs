@@ -64,62 +64,62 @@ pub const KNOBS: [Knob; 26] = [
     },
     Knob {
         name: "turn",
-        take: |to, from| to.limits.turn_inputs_max = from.limits.turn_inputs_max,
-        same: |a, b| a.limits.turn_inputs_max == b.limits.turn_inputs_max,
+        take: |to, from| to.limits.max_turn_inputs = from.limits.max_turn_inputs,
+        same: |a, b| a.limits.max_turn_inputs == b.limits.max_turn_inputs,
     },
     Knob {
         name: "late-turns",
-        take: |to, from| to.limits.turn_delay_us_max = from.limits.turn_delay_us_max,
-        same: |a, b| a.limits.turn_delay_us_max == b.limits.turn_delay_us_max,
+        take: |to, from| to.limits.max_turn_delay_us = from.limits.max_turn_delay_us,
+        same: |a, b| a.limits.max_turn_delay_us == b.limits.max_turn_delay_us,
     },
     Knob {
         name: "snapshots",
         take: |to, from| {
-            to.limits.snapshot_log_bytes_min = from.limits.snapshot_log_bytes_min;
-            to.limits.snapshot_entries_min = from.limits.snapshot_entries_min;
-            to.limits.piece_bytes = from.limits.piece_bytes;
+            to.limits.min_snapshot_log_bytes = from.limits.min_snapshot_log_bytes;
+            to.limits.min_snapshot_entries = from.limits.min_snapshot_entries;
+            to.limits.chunk_bytes = from.limits.chunk_bytes;
         },
         same: |a, b| {
             let due = |of: &Profile| {
-                (of.limits.snapshot_log_bytes_min, of.limits.snapshot_entries_min, of.limits.piece_bytes)
+                (of.limits.min_snapshot_log_bytes, of.limits.min_snapshot_entries, of.limits.chunk_bytes)
             };
             due(a) == due(b)
         },
     },
     Knob {
         name: "sync",
-        take: |to, from| to.limits.sync_writes_max = from.limits.sync_writes_max,
-        same: |a, b| a.limits.sync_writes_max == b.limits.sync_writes_max,
+        take: |to, from| to.limits.max_sync_writes = from.limits.max_sync_writes,
+        same: |a, b| a.limits.max_sync_writes == b.limits.max_sync_writes,
     },
     Knob {
         name: "message",
-        take: |to, from| to.limits.append_bytes_max = from.limits.append_bytes_max,
-        same: |a, b| a.limits.append_bytes_max == b.limits.append_bytes_max,
+        take: |to, from| to.limits.max_append_bytes = from.limits.max_append_bytes,
+        same: |a, b| a.limits.max_append_bytes == b.limits.max_append_bytes,
     },
     Knob {
         name: "in-flight",
-        take: |to, from| to.limits.inflight_appends_max = from.limits.inflight_appends_max,
-        same: |a, b| a.limits.inflight_appends_max == b.limits.inflight_appends_max,
+        take: |to, from| to.limits.max_inflight_appends = from.limits.max_inflight_appends,
+        same: |a, b| a.limits.max_inflight_appends == b.limits.max_inflight_appends,
     },
     Knob {
         name: "in-flight-bytes",
-        take: |to, from| to.limits.inflight_bytes_max = from.limits.inflight_bytes_max,
-        same: |a, b| a.limits.inflight_bytes_max == b.limits.inflight_bytes_max,
+        take: |to, from| to.limits.max_inflight_bytes = from.limits.max_inflight_bytes,
+        same: |a, b| a.limits.max_inflight_bytes == b.limits.max_inflight_bytes,
     },
     Knob {
         name: "pending",
-        take: |to, from| to.limits.pending_bytes_max = from.limits.pending_bytes_max,
-        same: |a, b| a.limits.pending_bytes_max == b.limits.pending_bytes_max,
+        take: |to, from| to.limits.max_pending_bytes = from.limits.max_pending_bytes,
+        same: |a, b| a.limits.max_pending_bytes == b.limits.max_pending_bytes,
     },
     Knob {
         name: "uncommitted",
-        take: |to, from| to.limits.uncommitted_bytes_max = from.limits.uncommitted_bytes_max,
-        same: |a, b| a.limits.uncommitted_bytes_max == b.limits.uncommitted_bytes_max,
+        take: |to, from| to.limits.max_uncommitted_bytes = from.limits.max_uncommitted_bytes,
+        same: |a, b| a.limits.max_uncommitted_bytes == b.limits.max_uncommitted_bytes,
     },
     Knob {
         name: "window",
-        take: |to, from| to.limits.window_bytes_max = from.limits.window_bytes_max,
-        same: |a, b| a.limits.window_bytes_max == b.limits.window_bytes_max,
+        take: |to, from| to.limits.max_window_bytes = from.limits.max_window_bytes,
+        same: |a, b| a.limits.max_window_bytes == b.limits.max_window_bytes,
     },
     Knob {
         name: "segment",
@@ -128,13 +128,13 @@ pub const KNOBS: [Knob; 26] = [
     },
     Knob {
         name: "batch",
-        take: |to, from| to.limits.apply_batch_bytes_max = from.limits.apply_batch_bytes_max,
-        same: |a, b| a.limits.apply_batch_bytes_max == b.limits.apply_batch_bytes_max,
+        take: |to, from| to.limits.max_apply_batch_bytes = from.limits.max_apply_batch_bytes,
+        same: |a, b| a.limits.max_apply_batch_bytes == b.limits.max_apply_batch_bytes,
     },
     Knob {
         name: "reads",
-        take: |to, from| to.limits.reads_len_max = from.limits.reads_len_max,
-        same: |a, b| a.limits.reads_len_max == b.limits.reads_len_max,
+        take: |to, from| to.limits.max_reads_len = from.limits.max_reads_len,
+        same: |a, b| a.limits.max_reads_len == b.limits.max_reads_len,
     },
     Knob {
         name: "pace",

@@ -58,7 +58,7 @@ impl Default for Ledger {
         Ledger {
             lists: BTreeMap::new(),
             // The event feed is so small that old events are evicted in most runs.
-            registry: Registry::with_limits(Limits { feed_bytes_max: 20_000, ..Limits::default() }),
+            registry: Registry::with_limits(Limits { max_feed_bytes: 20_000, ..Limits::default() }),
             timers: BTreeSet::new(),
             last: EntryId::ZERO,
             fingerprint: HASH_START,
@@ -148,7 +148,7 @@ impl StateMachine for Ledger {
         let position = list.len() as u64;
         list.push(command.value);
         // Simulated upgrades do not affect declared machines: their commands are always applied at the highest feature level.
-        let newest = Context { level: self.registry.feature_level_max(), ..context.clone() };
+        let newest = Context { level: self.registry.max_feature_level(), ..context.clone() };
         let job = command.command.as_ref().filter(|command| is_job(command)).cloned();
         let reply = command.command.map(|command| self.registry.apply(&newest, command));
         if let (Some(job), Some(reply)) = (job, &reply) {

@@ -11,7 +11,7 @@ use crate::scene::Scene;
 
 /// The highest feature level that a node's binary supports at this start. In some runs a node uses an older binary for its first
 /// starts and a newer binary afterwards, as in a rolling upgrade.
-pub(crate) fn level_max(life: Life, profile: &Profile) -> Level {
+pub(crate) fn max_level(life: Life, profile: &Profile) -> Level {
     let drawn = hash_word(hash_word(HASH_START, profile.upgrade), life.node.get());
     let after = |old_lives| if profile.upgrade > 0 && life.number <= old_lives { 1 } else { 2 };
     // In some runs, Quorate itself (`engine`) and the state machine (`machine`) are upgraded at different restarts.

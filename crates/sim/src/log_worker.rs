@@ -14,7 +14,7 @@ impl Running {
     /// Writes the next batch to the log, and schedules the sync as a separate event.
     pub(crate) fn log_write(&mut self, scene: &mut Scene) -> Stopped {
         assert!(self.writing.is_empty(), "the log worker does one batch at a time");
-        let count = self.writes.len().min(scene.profile.limits.sync_writes_max);
+        let count = self.writes.len().min(scene.profile.limits.max_sync_writes);
         self.writing = self.writes.drain(..count).collect();
         let batch: Vec<Content<'_>> = self.writing.iter().map(Content::from).collect();
         match self.log.write(&batch) {

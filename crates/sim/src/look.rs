@@ -91,14 +91,14 @@ pub(crate) fn twice(recipe: &Recipe) -> ExitCode {
     ExitCode::from(11)
 }
 
-fn print_lines(world: &World, lines_max: usize) {
+fn print_lines(world: &World, max_lines: usize) {
     let lines = world.trace().lines();
-    let left_out = world.trace().lines_len() - lines.len().min(lines_max) as u64;
+    let left_out = world.trace().lines_len() - lines.len().min(max_lines) as u64;
     println!("{LEGEND}");
     if left_out > 0 {
         println!("# {left_out} earlier lines are left out");
     }
-    for line in &lines[lines.len().saturating_sub(lines_max)..] {
+    for line in &lines[lines.len().saturating_sub(max_lines)..] {
         println!("{line}");
     }
 }

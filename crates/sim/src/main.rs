@@ -62,7 +62,7 @@ pub(crate) struct Options {
     all: bool,
     hits: bool,
     strict_hits: bool,
-    /// The folder of the corpus. `None`: the corpus is neither read nor written.
+    /// The directory of the corpus. `None`: the corpus is neither read nor written.
     corpus: Option<PathBuf>,
     /// Whether the user gave the option `--corpus`.
     corpus_named: bool,
@@ -126,7 +126,7 @@ fn parse(words: &[&str]) -> Result<Options, String> {
         all: false,
         hits: false,
         strict_hits: false,
-        corpus: Some(corpus::default_folder()),
+        corpus: Some(corpus::default_directory()),
         corpus_named: false,
         shape: Shape { operations: 0, clients: 0, objects: 0, unknown_per_mille: 10, refused_per_mille: 10 },
     };
@@ -147,7 +147,7 @@ fn parse(words: &[&str]) -> Result<Options, String> {
                 let value = value.parse().map_err(|_| format!("{option} {value}: no such value"))?;
                 match *option {
                     "--threads" => {
-                        options.threads = usize::try_from(value).unwrap_or(THREADS_MAX).clamp(1, THREADS_MAX);
+                        options.threads = usize::try_from(value).unwrap_or(MAX_THREADS).clamp(1, MAX_THREADS);
                     }
                     "--from" => options.from = value,
                     "--seeds" => options.seeds = Some(value),
@@ -197,4 +197,4 @@ pub(crate) fn today() -> String {
 }
 
 /// The upper bound of `--threads`.
-const THREADS_MAX: usize = 1024;
+const MAX_THREADS: usize = 1024;

@@ -28,7 +28,7 @@ pub(crate) fn many(options: &Options) -> ExitCode {
         }
     };
     match &options.corpus {
-        Some(folder) => println!("{} runs of the corpus in {}", pages.len(), folder.display()),
+        Some(directory) => println!("{} runs of the corpus in {}", pages.len(), directory.display()),
         None => println!("no corpus: nothing is read from it and nothing is written into it"),
     }
     println!("first seed {}", options.from);
@@ -138,18 +138,20 @@ fn fails_again(page: &Page, ended: &Ended) -> ExitCode {
     ExitCode::from(ended.exit_code())
 }
 
-/// Writes the corpus file of a failing run and prints the next steps. A run that fails on purpose is written only into a folder named by `--corpus`.
+/// Writes the corpus file of a failing run and prints the next steps. A run that fails on purpose is written only into a directory named by `--corpus`.
 fn keep(options: &Options, recipe: &Recipe, ended: &Ended) {
     let on_purpose = recipe.drill.is_some() || recipe.planted.is_some();
     match &options.corpus {
-        Some(folder) if options.corpus_named || !on_purpose => match write_page(folder, recipe, ended) {
-            Ok(path) => {
-                println!("written to {path}");
-                println!("  from now on it runs first, in `many` and in `cargo test -p quorate-sim`");
-                println!("  that test fails until the run holds and its story is told in that file");
+        Some(directory) if options.corpus_named || !on_purpose => {
+            match write_page(directory, recipe, ended) {
+                Ok(path) => {
+                    println!("written to {path}");
+                    println!("  from now on it runs first, in `many` and in `cargo test -p quorate-sim`");
+                    println!("  that test fails until the run holds and its story is told in that file");
+                }
+                Err(what) => println!("not written: {what}"),
             }
-            Err(what) => println!("not written: {what}"),
-        },
+        }
         Some(_) => println!("not written: it fails on purpose"),
         None => println!("not written: --no-corpus"),
     }
@@ -163,10 +165,10 @@ fn say_next(recipe: &Recipe) {
     println!("  then write the smallest scenario as a test or golden script, mend it, and tell the story");
 }
 
-fn write_page(folder: &Path, recipe: &Recipe, ended: &Ended) -> Result<String, String> {
-    let path = folder.join(corpus::file_name(recipe));
+fn write_page(directory: &Path, recipe: &Recipe, ended: &Ended) -> Result<String, String> {
+    let path = directory.join(corpus::file_name(recipe));
     let failed = |error| format!("{}: {error}", path.display());
-    fs::create_dir_all(folder).map_err(failed)?;
+    fs::create_dir_all(directory).map_err(failed)?;
     fs::write(&path, corpus::new_page(recipe, ended, &commit(), &today())).map_err(failed)?;
     Ok(path.display().to_string())
 }

@@ -53,7 +53,7 @@ pub struct Member {
     clock: Clock,
     /// The monotonic clock of a node with leases: it runs at a rate of its own, and never stands still.
     steady: Option<Clock>,
-    /// Whether the node's data folder is intact, and which damage it has.
+    /// Whether the node's data directory is intact, and which damage it has.
     store: Store,
     /// The time on the node's wall clock at the start of the run, in milliseconds since 1970.
     wall_offset_ms: u64,
@@ -80,7 +80,7 @@ pub struct Member {
     was_repaired: bool,
 }
 
-/// The condition of a node's data folder.
+/// The condition of a node's data directory.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Store {
     /// The data is intact. The node may have crashed and the disk may have returned errors, but the disk had no silent fault.
@@ -159,12 +159,12 @@ impl Member {
         &self.disk
     }
 
-    /// Whether the node's data folder is intact, and which damage it has.
+    /// Whether the node's data directory is intact, and which damage it has.
     pub fn store(&self) -> Store {
         self.store
     }
 
-    /// Records damage to the data folder. The state `Lied` is never overwritten.
+    /// Records damage to the data directory. The state `Lied` is never overwritten.
     pub fn note_damage(&mut self, damage: Store) {
         self.disk_lied |= damage == Store::Lied;
         if self.store != Store::Lied {
@@ -172,7 +172,7 @@ impl Member {
         }
     }
 
-    /// All that the node ever stored is deleted while it is down; its next start finds an empty folder.
+    /// All that the node ever stored is deleted while it is down; its next start finds an empty directory.
     pub fn wipe(&mut self, scene: &mut Scene, rng: Rng) {
         self.crash(scene, true);
         self.disk = SimDisk::new(rng);
@@ -542,7 +542,7 @@ impl Member {
         }
     }
 
-    /// Runs one piece of the node's work. The work is postponed while the process is paused; disk work also while the disk hangs.
+    /// Runs one chunk of the node's work. The work is postponed while the process is paused; disk work also while the disk hangs.
     ///
     /// # Errors
     /// When a check fails.
@@ -560,8 +560,8 @@ impl Member {
             | Work::SnapshotWrite
             | Work::SnapshotFinish
             | Work::Compact { .. }
-            | Work::ReadPiece { .. }
-            | Work::StorePiece => paused.max(stalled),
+            | Work::ReadChunk { .. }
+            | Work::StoreChunk => paused.max(stalled),
         };
         if wait > scene.now_us {
             scene.at(wait, Event::Work(life, work));
@@ -578,8 +578,8 @@ impl Member {
             Work::SnapshotWrite => running.snapshot_write(scene),
             Work::SnapshotFinish => running.snapshot_finish(scene),
             Work::Compact { through, keep } => running.compact(scene, through, &keep),
-            Work::ReadPiece { to, last, piece } => running.read_piece(scene, to, last, piece),
-            Work::StorePiece => running.store_next(scene),
+            Work::ReadChunk { to, last, chunk } => running.read_chunk(scene, to, last, chunk),
+            Work::StoreChunk => running.store_next(scene),
         };
         if compacts && stopped == Stopped::No {
             self.look_at_compacted(scene)?;
@@ -654,7 +654,7 @@ impl Member {
         fork.heal();
         let limits = &scene.profile.limits;
         let voters = if scene.voters.contains(&self.node) { scene.voters.as_slice() } else { &[] };
-        let found = store::open(&fork, voters, limits.window_bytes_max, limits.segment_bytes);
+        let found = store::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes);
         let (base, last) = (running.log.base(), running.log.last());
         // Ask the log, not the Raft core, how many entries are damaged. The core counts an entry as repaired even while a full disk delays its write.
         let damaged = running.log.damaged().len();

@@ -78,7 +78,7 @@ pub enum MessageKind {
     AppendAnswer,
     /// The leader's heartbeats, the responses to them, and `TimeoutNow` messages.
     Heartbeat,
-    /// Snapshot offers, requests and pieces, and the messages that repair damaged entries.
+    /// Snapshot offers, requests and chunks, and the messages that repair damaged entries.
     Snapshot,
     /// Clients' requests that one node hands to another, and their answers.
     Forward,
@@ -102,7 +102,7 @@ impl MessageKind {
                 | Message::TimeoutNow { .. } => MessageKind::Heartbeat,
             },
             PeerMessage::SnapshotAsk { .. }
-            | PeerMessage::SnapshotPiece { .. }
+            | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::SnapshotFetching { .. } => MessageKind::Snapshot,
             PeerMessage::Forward { .. }
@@ -176,7 +176,7 @@ pub struct Network {
     /// If set, the network drops all messages of this kind.
     filter: Option<MessageKind>,
     /// If set, all messages above this size in bytes are dropped.
-    len_max: Option<usize>,
+    max_len: Option<usize>,
     /// A sender and a size in bytes: larger messages from that sender are dropped.
     len_max_of: Option<(NodeId, usize)>,
     /// A receiver and a size in bytes: larger messages to that receiver are dropped.
@@ -196,7 +196,7 @@ impl Network {
             reset_at: BTreeMap::new(),
             heard: BTreeMap::new(),
             filter: None,
-            len_max: None,
+            max_len: None,
             len_max_of: None,
             len_max_to: None,
             counters: NetworkCounters::default(),
@@ -216,9 +216,9 @@ impl Network {
             self.counters.filtered += 1;
             return Arrivals::default();
         }
-        let of_sender = self.len_max_of.filter(|(node, _)| *node == from).map(|(_, len_max)| len_max);
-        let of_receiver = self.len_max_to.filter(|(node, _)| *node == to).map(|(_, len_max)| len_max);
-        if self.len_max.into_iter().chain(of_sender).chain(of_receiver).any(|len_max| len > len_max) {
+        let of_sender = self.len_max_of.filter(|(node, _)| *node == from).map(|(_, max_len)| max_len);
+        let of_receiver = self.len_max_to.filter(|(node, _)| *node == to).map(|(_, max_len)| max_len);
+        if self.max_len.into_iter().chain(of_sender).chain(of_receiver).any(|max_len| len > max_len) {
             self.counters.too_large += 1;
             return Arrivals::default();
         }
@@ -288,7 +288,7 @@ impl Network {
         self.cut.clear();
         self.slow.clear();
         self.filter = None;
-        self.len_max = None;
+        self.max_len = None;
         self.len_max_of = None;
         self.len_max_to = None;
     }
@@ -322,19 +322,19 @@ impl Network {
         self.filter = Some(kind);
     }
 
-    /// No message with a body above `len_max` bytes passes any more, as when the path loses large packets.
-    pub fn limit_len(&mut self, len_max: usize) {
-        self.len_max = Some(len_max);
+    /// No message with a body above `max_len` bytes passes any more, as when the path loses large packets.
+    pub fn limit_len(&mut self, max_len: usize) {
+        self.max_len = Some(max_len);
     }
 
-    /// Makes the network drop each message from the node `from` if its body is larger than `len_max` bytes.
-    pub fn limit_len_of(&mut self, from: NodeId, len_max: usize) {
-        self.len_max_of = Some((from, len_max));
+    /// Makes the network drop each message from the node `from` if its body is larger than `max_len` bytes.
+    pub fn limit_len_of(&mut self, from: NodeId, max_len: usize) {
+        self.len_max_of = Some((from, max_len));
     }
 
-    /// Makes the network drop each message to the node `to` if its body is larger than `len_max` bytes.
-    pub fn limit_len_to(&mut self, to: NodeId, len_max: usize) {
-        self.len_max_to = Some((to, len_max));
+    /// Makes the network drop each message to the node `to` if its body is larger than `max_len` bytes.
+    pub fn limit_len_to(&mut self, to: NodeId, max_len: usize) {
+        self.len_max_to = Some((to, max_len));
     }
 
     /// Whether the network drops large messages to some node.

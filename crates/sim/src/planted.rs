@@ -205,9 +205,9 @@ fn row(name: &str, searched: bool, caught: Option<&Catch>, told: &[&str]) -> Str
         None if searched => "ESCAPED | | |".into(),
         None => "not searched: it takes a scenario | | |".into(),
     };
-    let more = told.len().saturating_sub(SHOWN_MAX);
+    let more = told.len().saturating_sub(MAX_SHOWN);
     let mut scripts =
-        told.iter().take(SHOWN_MAX).map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+        told.iter().take(MAX_SHOWN).map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     if more > 0 {
         scripts.push_str(&format!(" and {more} more"));
     }
@@ -243,10 +243,10 @@ fn differs(name: &str, script: &str) -> bool {
 
 /// Reads the scripted test scenarios in `crates/raft/golden`. Returns the name and the text of each script, sorted by name.
 fn scripts() -> Vec<(String, String)> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../raft/golden");
-    let mut scripts: Vec<(String, String)> = fs::read_dir(&folder)
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../raft/golden");
+    let mut scripts: Vec<(String, String)> = fs::read_dir(&directory)
         .expect("the verb runs within the source tree")
-        .map(|entry| entry.expect("the folder lists").path())
+        .map(|entry| entry.expect("the directory lists").path())
         .map(|path| {
             let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
             (name, fs::read_to_string(&path).expect("a script is text"))
@@ -260,4 +260,4 @@ fn scripts() -> Vec<(String, String)> {
 /// The default time limit of the search for a seed that detects one planted bug, in minutes.
 const MINUTES_EACH: u64 = 10;
 /// The maximum number of failing scripts that the report lists for one bug.
-const SHOWN_MAX: usize = 2;
+const MAX_SHOWN: usize = 2;

@@ -2,7 +2,7 @@
 //!
 //! Each run enables only a random subset of the faults (swarm testing). This explores more behaviours than enabling all faults in every run.
 
-use quorate_raft::config::PRIORITY_MAX;
+use quorate_raft::config::MAX_PRIORITY;
 use quorate_raft::types::NodeId;
 use quorate_replica::session::SessionLimits;
 
@@ -21,9 +21,9 @@ pub struct Profile {
     /// The length of the fault phase, in microseconds of virtual time. After it, the cluster is healed.
     pub faulty_us: u64,
     /// How long the healed cluster has to converge, in microseconds of virtual time.
-    pub healing_us_max: u64,
+    pub max_healing_us: u64,
     /// How many operations each client begins at most.
-    pub operations_max: u64,
+    pub max_operations: u64,
     /// The size and time limits of the code under test, such as the election timeout.
     pub limits: Limits,
     /// The election priority of each initial member, in the order of the ids. Nodes without a value have the highest priority.
@@ -42,35 +42,35 @@ pub struct Limits {
     /// Heartbeat interval in ticks.
     pub heartbeat_ticks: u64,
     /// The maximum delay between a node's first input and its turn, in microseconds. Inputs that arrive meanwhile join the same turn.
-    pub turn_delay_us_max: u64,
+    pub max_turn_delay_us: u64,
     /// How many inputs a node takes in one turn.
-    pub turn_inputs_max: usize,
+    pub max_turn_inputs: usize,
     /// How many writes the log worker joins in one sync.
-    pub sync_writes_max: usize,
+    pub max_sync_writes: usize,
     /// The size limit for the entries in one append message, in bytes.
-    pub append_bytes_max: usize,
+    pub max_append_bytes: usize,
     /// The maximum number of unacknowledged append messages to one peer.
-    pub inflight_appends_max: usize,
+    pub max_inflight_appends: usize,
     /// The maximum bytes of entries that are sent to one peer and not acknowledged yet.
-    pub inflight_bytes_max: usize,
+    pub max_inflight_bytes: usize,
     /// The maximum bytes of uncommitted entries on a leader.
-    pub uncommitted_bytes_max: usize,
+    pub max_uncommitted_bytes: usize,
     /// The maximum bytes of proposed commands that wait for their replies on one node.
-    pub pending_bytes_max: usize,
+    pub max_pending_bytes: usize,
     /// The maximum bytes of recent log entries that a node keeps in memory.
-    pub window_bytes_max: usize,
+    pub max_window_bytes: usize,
     /// The size of a log segment, in bytes.
     pub segment_bytes: u64,
     /// The size limit for one batch of entries given to the applier, in bytes.
-    pub apply_batch_bytes_max: usize,
+    pub max_apply_batch_bytes: usize,
     /// How many reads may wait for their heartbeat round.
-    pub reads_len_max: usize,
+    pub max_reads_len: usize,
     /// The minimum growth of the log before the next snapshot is due, in bytes.
-    pub snapshot_log_bytes_min: u64,
+    pub min_snapshot_log_bytes: u64,
     /// A snapshot is also due after this many entries, if their size is at least a quarter of the last snapshot's size.
-    pub snapshot_entries_min: u64,
-    /// The size of the pieces in which a snapshot is transferred, in bytes.
-    pub piece_bytes: usize,
+    pub min_snapshot_entries: u64,
+    /// The size of the chunks in which a snapshot is transferred, in bytes.
+    pub chunk_bytes: usize,
     /// The mean pause of a client between two operations, or two bursts of them, in microseconds.
     pub client_pause_us: u64,
     /// The number of operations that a client sends in a burst before it pauses. Constant high load would cost too much processor time.
@@ -125,7 +125,7 @@ impl Profile {
     pub fn draw(seed: u64) -> Profile {
         let mut rng = Rng::stream(seed, "profile");
         let nodes = [1, 2, 3, 3, 3, 4, 5, 5];
-        let faulty_us = rng.between(FAULTY_S_MIN, FAULTY_S_MAX) * SECOND_US;
+        let faulty_us = rng.between(MIN_FAULTY_S, MAX_FAULTY_S) * SECOND_US;
         let nodes = *rng.pick(&nodes).expect("the list is not empty");
         let leases = Leases::draw(&mut Rng::stream(seed, "leases"), nodes);
         let drawn = Profile {
@@ -133,13 +133,13 @@ impl Profile {
             nodes,
             clients: u32::try_from(rng.between(1, 8)).expect("at most eight clients"),
             faulty_us,
-            healing_us_max: 60 * SECOND_US,
-            operations_max: u64::MAX,
+            max_healing_us: 60 * SECOND_US,
+            max_operations: u64::MAX,
             limits: Limits {
                 leases,
                 tables: draw_tables(&mut Rng::stream(seed, "tables")),
-                turn_delay_us_max: rarely(&mut Rng::stream(seed, "turns"), TURN_DELAY_US_LONG, TURN_DELAY_US),
-                snapshot_entries_min: rarely(&mut Rng::stream(seed, "entries"), 15, SNAPSHOT_ENTRIES),
+                max_turn_delay_us: rarely(&mut Rng::stream(seed, "turns"), TURN_DELAY_US_LONG, TURN_DELAY_US),
+                min_snapshot_entries: rarely(&mut Rng::stream(seed, "entries"), 15, SNAPSHOT_ENTRIES),
                 ..Limits::draw(
                     &mut rng,
                     &mut Rng::stream(seed, "snapshots"),
@@ -173,7 +173,7 @@ impl Profile {
         let mut limits = Limits { leases, client_pause_us: STANDARD_PAUSE_US, ..Limits::ordinary() };
         if rng.chance(750) {
             // Disable snapshots, so that a returning follower catches up from log entries.
-            limits.snapshot_log_bytes_min = 1 << 40;
+            limits.min_snapshot_log_bytes = 1 << 40;
         }
         let faults = Faults {
             pause_us: SECOND_US,
@@ -210,7 +210,7 @@ impl Profile {
     /// The priority of a node.
     pub fn priority(&self, node: NodeId) -> u8 {
         let place = usize::try_from(node.get() - 1).ok();
-        place.and_then(|place| self.priorities.get(place)).copied().unwrap_or(PRIORITY_MAX)
+        place.and_then(|place| self.priorities.get(place)).copied().unwrap_or(MAX_PRIORITY)
     }
 
     /// The names of the properties in `DRAWN` that this profile has, for the coverage statistics.
@@ -225,8 +225,8 @@ impl Profile {
         let drawn = Profile::draw(seed);
         let limits = Limits {
             client_pause_us: STANDARD_PAUSE_US,
-            turn_delay_us_max: STANDARD_TURN_DELAY_US,
-            snapshot_entries_min: STANDARD_SNAPSHOT_ENTRIES,
+            max_turn_delay_us: STANDARD_TURN_DELAY_US,
+            min_snapshot_entries: STANDARD_SNAPSHOT_ENTRIES,
             ..Limits::ordinary()
         };
         let faults = Faults {
@@ -269,36 +269,36 @@ pub const DRAWN: [Drawn; 43] = [
     ("syncs take 10 ms or more", |profile| profile.faults.sync_mean_us >= 10_000),
     ("faults come every 0.1 s or sooner", |profile| profile.faults.pause_us <= 100_000),
     ("limit: shortest election timeout", |profile| {
-        profile.limits.election_timeout_ticks == ELECTION_TICKS_MIN
+        profile.limits.election_timeout_ticks == MIN_ELECTION_TICKS
     }),
     ("limit: heartbeat with every tick", |profile| profile.limits.heartbeat_ticks == 1),
-    ("limit: one input a turn", |profile| profile.limits.turn_inputs_max == 1),
-    ("limit: turns come late", |profile| profile.limits.turn_delay_us_max == TURN_DELAY_US_LONG),
-    ("limit: one write a sync", |profile| profile.limits.sync_writes_max == 1),
-    ("limit: one entry a message", |profile| profile.limits.append_bytes_max == 1),
-    ("limit: one message in flight", |profile| profile.limits.inflight_appends_max == 1),
-    ("limit: 100 bytes uncommitted", |profile| profile.limits.uncommitted_bytes_max == 100),
-    ("limit: 200 bytes in flight", |profile| profile.limits.inflight_bytes_max == 200),
-    ("limit: 200 bytes pending", |profile| profile.limits.pending_bytes_max == 200),
-    ("limit: window of 200 bytes", |profile| profile.limits.window_bytes_max == 200),
+    ("limit: one input a turn", |profile| profile.limits.max_turn_inputs == 1),
+    ("limit: turns come late", |profile| profile.limits.max_turn_delay_us == TURN_DELAY_US_LONG),
+    ("limit: one write a sync", |profile| profile.limits.max_sync_writes == 1),
+    ("limit: one entry a message", |profile| profile.limits.max_append_bytes == 1),
+    ("limit: one message in flight", |profile| profile.limits.max_inflight_appends == 1),
+    ("limit: 100 bytes uncommitted", |profile| profile.limits.max_uncommitted_bytes == 100),
+    ("limit: 200 bytes in flight", |profile| profile.limits.max_inflight_bytes == 200),
+    ("limit: 200 bytes pending", |profile| profile.limits.max_pending_bytes == 200),
+    ("limit: window of 200 bytes", |profile| profile.limits.max_window_bytes == 200),
     ("limit: segments of 4 KiB", |profile| profile.limits.segment_bytes == 4 << 10),
     ("limit: segments of 16 KiB", |profile| profile.limits.segment_bytes == 16 << 10),
     ("limit: segments of 64 KiB", |profile| profile.limits.segment_bytes == 64 << 10),
     ("limit: segments of 256 KiB", |profile| profile.limits.segment_bytes == 256 << 10),
-    ("limit: one entry a batch", |profile| profile.limits.apply_batch_bytes_max == 1),
-    ("limit: one waiting read", |profile| profile.limits.reads_len_max == 1),
-    ("limit: a snapshot of every entry", |profile| profile.limits.snapshot_log_bytes_min == 1),
-    ("limit: a snapshot after few entries", |profile| profile.limits.snapshot_entries_min < SNAPSHOT_ENTRIES),
-    ("limit: no snapshot", |profile| profile.limits.snapshot_log_bytes_min == 1 << 40),
-    ("limit: few keys", |profile| profile.limits.tables.keys_len_max < KEYS_FEW_MAX),
-    ("limit: few sessions", |profile| profile.limits.tables.sessions_len_max < SESSIONS_FEW_MAX),
+    ("limit: one entry a batch", |profile| profile.limits.max_apply_batch_bytes == 1),
+    ("limit: one waiting read", |profile| profile.limits.max_reads_len == 1),
+    ("limit: a snapshot of every entry", |profile| profile.limits.min_snapshot_log_bytes == 1),
+    ("limit: a snapshot after few entries", |profile| profile.limits.min_snapshot_entries < SNAPSHOT_ENTRIES),
+    ("limit: no snapshot", |profile| profile.limits.min_snapshot_log_bytes == 1 << 40),
+    ("limit: few keys", |profile| profile.limits.tables.max_keys_len < MAX_KEYS_FEW),
+    ("limit: few sessions", |profile| profile.limits.tables.max_sessions_len < MAX_SESSIONS_FEW),
     ("limit: few bytes of replies", |profile| {
-        profile.limits.tables.sessions_bytes_max < REPLIES_BYTES_FEW_MAX
+        profile.limits.tables.max_sessions_bytes < MAX_REPLIES_BYTES_FEW
     }),
     ("leases", |profile| profile.limits.leases.drift_percent > 0),
     ("leases: clocks that differ twofold", |profile| profile.limits.leases.drift_percent == 100),
     ("leases: not at every node", |profile| profile.limits.leases.without > 0),
-    ("limit: pieces of 64 bytes", |profile| profile.limits.piece_bytes == PIECE_BYTES_MIN),
+    ("limit: chunks of 64 bytes", |profile| profile.limits.chunk_bytes == MIN_CHUNK_BYTES),
 ];
 
 impl Limits {
@@ -307,21 +307,21 @@ impl Limits {
         Limits {
             election_timeout_ticks: 20,
             heartbeat_ticks: 4,
-            turn_delay_us_max: TURN_DELAY_US,
-            turn_inputs_max: 256,
-            sync_writes_max: 64,
-            append_bytes_max: 64 << 10,
-            inflight_appends_max: 64,
-            inflight_bytes_max: 16 << 20,
-            uncommitted_bytes_max: 1 << 20,
-            pending_bytes_max: 64 << 20,
-            window_bytes_max: 1 << 20,
+            max_turn_delay_us: TURN_DELAY_US,
+            max_turn_inputs: 256,
+            max_sync_writes: 64,
+            max_append_bytes: 64 << 10,
+            max_inflight_appends: 64,
+            max_inflight_bytes: 16 << 20,
+            max_uncommitted_bytes: 1 << 20,
+            max_pending_bytes: 64 << 20,
+            max_window_bytes: 1 << 20,
             segment_bytes: 64 << 10,
-            apply_batch_bytes_max: 64 << 10,
-            reads_len_max: 1 << 16,
-            snapshot_log_bytes_min: 16 << 10,
-            snapshot_entries_min: SNAPSHOT_ENTRIES,
-            piece_bytes: 4 << 10,
+            max_apply_batch_bytes: 64 << 10,
+            max_reads_len: 1 << 16,
+            min_snapshot_log_bytes: 16 << 10,
+            min_snapshot_entries: SNAPSHOT_ENTRIES,
+            chunk_bytes: 4 << 10,
             client_pause_us: 30_000,
             client_burst_len: 1,
             client_timeout_us: 200_000,
@@ -332,26 +332,26 @@ impl Limits {
 
     fn draw(rng: &mut Rng, snapshots: &mut Rng, budgets: &mut Rng) -> Limits {
         let shortest = rng.chance(100);
-        let election_timeout_ticks = if shortest { ELECTION_TICKS_MIN } else { rng.between(5, 30) };
+        let election_timeout_ticks = if shortest { MIN_ELECTION_TICKS } else { rng.between(5, 30) };
         let client_burst_len = if rng.chance(300) { rng.between(5, 50) } else { 1 };
         Limits {
             election_timeout_ticks,
             heartbeat_ticks: rng.between(1, election_timeout_ticks / 4),
-            turn_delay_us_max: TURN_DELAY_US,
-            turn_inputs_max: small_or(rng, 1, 256),
-            sync_writes_max: small_or(rng, 1, 64),
-            append_bytes_max: small_or(rng, 1, 64 << 10),
-            inflight_appends_max: small_or(rng, 1, 64),
-            inflight_bytes_max: small_or(budgets, 200, 16 << 20),
-            uncommitted_bytes_max: small_or(rng, 100, 1 << 20),
-            pending_bytes_max: small_or(budgets, 200, 64 << 20),
-            window_bytes_max: small_or(rng, 200, 1 << 20),
+            max_turn_delay_us: TURN_DELAY_US,
+            max_turn_inputs: small_or(rng, 1, 256),
+            max_sync_writes: small_or(rng, 1, 64),
+            max_append_bytes: small_or(rng, 1, 64 << 10),
+            max_inflight_appends: small_or(rng, 1, 64),
+            max_inflight_bytes: small_or(budgets, 200, 16 << 20),
+            max_uncommitted_bytes: small_or(rng, 100, 1 << 20),
+            max_pending_bytes: small_or(budgets, 200, 64 << 20),
+            max_window_bytes: small_or(rng, 200, 1 << 20),
             segment_bytes: *rng.pick(&SEGMENTS_BYTES).expect("the list is not empty"),
-            apply_batch_bytes_max: small_or(rng, 1, 64 << 10),
-            reads_len_max: small_or(rng, 1, 1 << 16),
-            snapshot_entries_min: SNAPSHOT_ENTRIES,
-            snapshot_log_bytes_min: *snapshots.pick(&SNAPSHOTS_BYTES).expect("the list is not empty"),
-            piece_bytes: small_or(snapshots, PIECE_BYTES_MIN, 4 << 10),
+            max_apply_batch_bytes: small_or(rng, 1, 64 << 10),
+            max_reads_len: small_or(rng, 1, 1 << 16),
+            min_snapshot_entries: SNAPSHOT_ENTRIES,
+            min_snapshot_log_bytes: *snapshots.pick(&SNAPSHOTS_BYTES).expect("the list is not empty"),
+            chunk_bytes: small_or(snapshots, MIN_CHUNK_BYTES, 4 << 10),
             client_pause_us: client_burst_len * CLIENT_PAUSE_US,
             client_burst_len,
             client_timeout_us: if rng.chance(300) { TIMEOUT_US_SHORT } else { SECOND_US },
@@ -473,11 +473,11 @@ const BUSY_PAUSE_US: u64 = 500;
 const BUSY_US: u64 = 12 * SECOND_US;
 
 /// The bounds on the length of the fault phase, in seconds of virtual time.
-const FAULTY_S_MIN: u64 = 60;
-const FAULTY_S_MAX: u64 = 90;
+const MIN_FAULTY_S: u64 = 60;
+const MAX_FAULTY_S: u64 = 90;
 
 /// The shortest election timeout, in ticks. It is long enough for heartbeats to arrive in time, even if the nodes' clock rates differ.
-const ELECTION_TICKS_MIN: u64 = 4;
+const MIN_ELECTION_TICKS: u64 = 4;
 
 /// The mean pause of a client per operation, in microseconds. All clients together send about 50 operations a second, which keeps runs cheap.
 const CLIENT_PAUSE_US: u64 = 80_000;
@@ -513,8 +513,8 @@ const SNAPSHOTS_BYTES: [u64; 6] = [1, 1, 1 << 10, 4 << 10, 16 << 10, 1 << 40];
 /// The possible limits on clock drift, in percent. Each run with leases picks one of these limits.
 const DRIFTS_PERCENT: [u64; 6] = [1, 10, 10, 25, 50, 100];
 
-/// The smallest size of a snapshot piece, in bytes. With it even a small snapshot has many pieces.
-const PIECE_BYTES_MIN: usize = 64;
+/// The smallest size of a snapshot chunk, in bytes. With it even a small snapshot has many chunks.
+const MIN_CHUNK_BYTES: usize = 64;
 
 /// A second of virtual time.
 pub const SECOND_US: u64 = 1_000_000;
@@ -558,26 +558,26 @@ fn draw_tables(rng: &mut Rng) -> SessionLimits {
         true => usize::try_from(rng.between(1, most - 1)).expect("few fit"),
         false => ordinary,
     };
-    let keys_len_max = few(KEYS_FEW_MAX as u64, ordinary.keys_len_max);
+    let max_keys_len = few(MAX_KEYS_FEW as u64, ordinary.max_keys_len);
     SessionLimits {
-        keys_len_max,
+        max_keys_len,
         // The clients have three principals, so in some runs whole shares are dropped.
-        principals_len_max: if keys_len_max % 5 == 1 { 2 } else { ordinary.principals_len_max },
-        sessions_len_max: few(SESSIONS_FEW_MAX as u64, ordinary.sessions_len_max),
-        sessions_bytes_max: few(REPLIES_BYTES_FEW_MAX as u64, ordinary.sessions_bytes_max),
-        session_replies_len_max: few(REPLIES_FEW_MAX, ordinary.session_replies_len_max),
+        max_principals_len: if max_keys_len % 5 == 1 { 2 } else { ordinary.max_principals_len },
+        max_sessions_len: few(MAX_SESSIONS_FEW as u64, ordinary.max_sessions_len),
+        max_sessions_bytes: few(MAX_REPLIES_BYTES_FEW as u64, ordinary.max_sessions_bytes),
+        max_session_replies_len: few(MAX_REPLIES_FEW, ordinary.max_session_replies_len),
         ..ordinary
     }
 }
 
 /// The upper bound on the number of stored request keys in runs with a small key table. Keys may then be evicted while a retry is in flight.
-const KEYS_FEW_MAX: usize = 100;
-/// Some runs allow only a few client sessions. They choose `sessions_len_max` at random below this value.
-const SESSIONS_FEW_MAX: usize = 12;
-/// Some runs allow only a few bytes of stored replies. They choose `sessions_bytes_max` at random below this value.
-const REPLIES_BYTES_FEW_MAX: usize = 2_000;
-/// Some runs allow only a few stored replies in each session. They choose `session_replies_len_max` at random below this value.
-const REPLIES_FEW_MAX: u64 = 6;
+const MAX_KEYS_FEW: usize = 100;
+/// Some runs allow only a few client sessions. They choose `max_sessions_len` at random below this value.
+const MAX_SESSIONS_FEW: usize = 12;
+/// Some runs allow only a few bytes of stored replies. They choose `max_sessions_bytes` at random below this value.
+const MAX_REPLIES_BYTES_FEW: usize = 2_000;
+/// Some runs allow only a few stored replies in each session. They choose `max_session_replies_len` at random below this value.
+const MAX_REPLIES_FEW: u64 = 6;
 
 /// Returns `small` in a third of the runs, and `ordinary` otherwise.
 fn small_or(rng: &mut Rng, small: usize, ordinary: usize) -> usize {

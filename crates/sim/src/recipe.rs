@@ -74,7 +74,7 @@ impl Recipe {
         let number = || value.parse::<u64>().map_err(|_| wrong());
         match *option {
             "--seed" => self.seed = number()?,
-            "--nodes" => self.nodes = Some(number()?).filter(|nodes| (1..=NODES_MAX).contains(nodes)),
+            "--nodes" => self.nodes = Some(number()?).filter(|nodes| (1..=MAX_NODES).contains(nodes)),
             "--clients" => self.clients = Some(value.parse().map_err(|_| wrong())?),
             "--operations" => self.operations = Some(number()?),
             "--until" => self.until_us = Some(micros(value).ok_or_else(wrong)?),
@@ -120,7 +120,7 @@ impl Recipe {
         profile.nodes = self.nodes.unwrap_or(profile.nodes);
         profile.clients = self.clients.unwrap_or(profile.clients);
         profile.faulty_us = self.until_us.unwrap_or(profile.faulty_us);
-        profile.operations_max = self.operations.unwrap_or(profile.operations_max);
+        profile.max_operations = self.operations.unwrap_or(profile.max_operations);
         profile
     }
 
@@ -220,4 +220,4 @@ fn micros(text: &str) -> Option<u64> {
 const SECOND_US: u64 = crate::profile::SECOND_US;
 
 /// The maximum number of initial nodes in a run.
-const NODES_MAX: u64 = 5;
+const MAX_NODES: u64 = 5;

@@ -82,7 +82,7 @@ impl Recorder {
             self.history.call(LAST_READER, list(number), Call::Read);
             self.history.answer(LAST_READER, Answer::Values(state.list(number).to_vec()));
         }
-        search::check(&self.history, STEPS_MAX)
+        search::check(&self.history, MAX_STEPS)
     }
 }
 
@@ -139,4 +139,4 @@ fn phase(state: &str) -> Option<Phase> {
 const LAST_READER: u64 = 0;
 
 /// The step limit of the linearizability search for each object. Normal runs need far fewer steps.
-const STEPS_MAX: u64 = 2_000_000;
+const MAX_STEPS: u64 = 2_000_000;

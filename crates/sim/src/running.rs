@@ -95,11 +95,11 @@ pub(crate) struct SnapshotWork {
     pub(crate) taken: Option<(SnapshotMeta, Snapshot)>,
     /// A snapshot that is written and not durable yet.
     pub(crate) written: Option<SnapshotWriter<SimDisk>>,
-    /// The received snapshot pieces that wait to be stored, in order. `None` is a request to discard the pieces stored so far.
+    /// The received snapshot chunks that wait to be stored, in order. `None` is a request to discard the chunks stored so far.
     pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
-    /// Whether an event is already scheduled to store the next received snapshot piece.
+    /// Whether an event is already scheduled to store the next received snapshot chunk.
     pub(crate) storing: bool,
-    /// The snapshot that the node is receiving from a peer, piece by piece.
+    /// The snapshot that the node is receiving from a peer, chunk by chunk.
     pub(crate) incoming: Option<Incoming<SimDisk>>,
 }
 
@@ -138,7 +138,7 @@ enum ToApply {
 }
 
 impl Running {
-    /// Opens the log and starts the node from it. `incarnation` is used only if the data folder is new.
+    /// Opens the log and starts the node from it. `incarnation` is used only if the data directory is new.
     pub(crate) fn start(
         life: Life,
         disk: SimDisk,
@@ -149,8 +149,8 @@ impl Running {
     ) -> Result<Running, NotStarted> {
         let node = life.node;
         let limits = &scene.profile.limits;
-        let level_max = levels::level_max(life, &scene.profile);
-        let opened = store::open_folder(&disk, Wanted { cluster, node }, incarnation, limits, level_max);
+        let max_level = levels::max_level(life, &scene.profile);
+        let opened = store::open_directory(&disk, Wanted { cluster, node }, incarnation, limits, max_level);
         let opened = opened.map_err(|error| {
             if matches!(error, LogError::LevelTooNew(_)) {
                 NotStarted::Level
@@ -177,7 +177,7 @@ impl Running {
             identity,
             applier: Applier::new(
                 Host::new(node, invitation),
-                level_max,
+                max_level,
                 scene.profile.limits.tables.clone(),
             ),
             inbox: VecDeque::new(),
@@ -261,7 +261,7 @@ impl Running {
     fn wake(&mut self, scene: &mut Scene) {
         if !self.turn_is_due {
             self.turn_is_due = true;
-            let delay = scene.delays.between(1, scene.profile.limits.turn_delay_us_max);
+            let delay = scene.delays.between(1, scene.profile.limits.max_turn_delay_us);
             scene.after(delay, Event::Work(self.life, Work::Turn));
         }
     }
@@ -293,7 +293,7 @@ impl Running {
     pub(crate) fn turn(&mut self, scene: &mut Scene, now: Now) -> Result<Stopped, Violation> {
         self.turn_is_due = false;
         self.take_ticks(scene);
-        let count = self.inbox.len().min(scene.profile.limits.turn_inputs_max);
+        let count = self.inbox.len().min(scene.profile.limits.max_turn_inputs);
         scene.checks.on_wall(self.life.node, now.wall_ms);
         self.replica.begin_turn(now);
         let mut ticks = 0;
@@ -419,9 +419,9 @@ impl Running {
                 scene.line(node, || format!("may serve a read at {index}"));
                 self.hand_to_applier(scene, ToApply::Read { ticket });
             }
-            Effect::Fetch { purpose, from, through, bytes_max } => {
+            Effect::Fetch { purpose, from, through, max_bytes } => {
                 scene.count("entries read back from the log");
-                let wanted = Fetch { purpose, from, through, bytes_max };
+                let wanted = Fetch { purpose, from, through, max_bytes };
                 scene.after(50, Event::Work(self.life, Work::FetchPlan(wanted)));
             }
             Effect::TakeSnapshot { term } => self.hand_to_applier(scene, ToApply::TakeSnapshot { term }),
@@ -430,12 +430,12 @@ impl Running {
                 let delay = scene.delays.between(10, 2_000);
                 scene.after(delay, Event::Work(self.life, Work::Compact { through, keep }));
             }
-            Effect::ReadPiece { to, last, piece } => {
+            Effect::ReadChunk { to, last, chunk } => {
                 let delay = scene.delays.between(20, 500);
-                scene.after(delay, Event::Work(self.life, Work::ReadPiece { to, last, piece }));
+                scene.after(delay, Event::Work(self.life, Work::ReadChunk { to, last, chunk }));
             }
-            Effect::StorePiece { piece, bytes } => self.store_piece(scene, Some((piece, bytes))),
-            Effect::DiscardSnapshot => self.store_piece(scene, None),
+            Effect::StoreChunk { chunk, bytes } => self.store_chunk(scene, Some((chunk, bytes))),
+            Effect::DiscardSnapshot => self.store_chunk(scene, None),
             Effect::Answer { ticket, answered } => {
                 self.respond(scene, ticket, ResponseKind::Proposed(answered.outcome));
             }
@@ -507,8 +507,8 @@ impl Running {
 
     /// Looks up the positions of the wanted entries in the log. The entries are read in a later event, while writes continue.
     pub(crate) fn plan(&mut self, scene: &mut Scene, wanted: Fetch) -> Stopped {
-        let Fetch { purpose, from, through, bytes_max } = wanted;
-        match self.log.plan(from, through, bytes_max) {
+        let Fetch { purpose, from, through, max_bytes } = wanted;
+        match self.log.plan(from, through, max_bytes) {
             Some(plan) => {
                 let delay = scene.delays.between(50, 2_000);
                 scene.after(delay, Event::Work(self.life, Work::FetchRead { purpose, plan: Box::new(plan) }));

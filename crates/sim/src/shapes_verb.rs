@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate_sim::world::shapes::{SHAPES, TIMEOUTS_MAX};
+use quorate_sim::world::shapes::{MAX_TIMEOUTS, SHAPES};
 
 /// Measures how long the cluster is unavailable in each kind of partial network partition, and prints the percentiles of that time. Each kind is run
 /// with `seeds` seeds, starting at seed `from`.
@@ -10,7 +10,7 @@ pub(crate) fn run(from: u64, seeds: u64) -> ExitCode {
     println!(
         "from the cut to the first commit of something new, in longest election timeouts; {seeds} seeds from {from} on"
     );
-    println!("| shape | p50 | p90 | p99 | max | none within {TIMEOUTS_MAX} |");
+    println!("| shape | p50 | p90 | p99 | max | none within {MAX_TIMEOUTS} |");
     println!("|---|---|---|---|---|---|");
     for shape in SHAPES {
         let (mut took, mut never) = (Vec::new(), 0);

@@ -39,16 +39,16 @@ pub struct Shrunk {
     pub runs: u64,
 }
 
-/// Makes a failing run smaller. `fails` executes a run and returns `Some` if it breaks the same rule. It is called at most `runs_max` times.
+/// Makes a failing run smaller. `fails` executes a run and returns `Some` if it breaks the same rule. It is called at most `max_runs` times.
 pub fn shrink(
     recipe: Recipe,
     failure: Failure,
-    runs_max: u64,
+    max_runs: u64,
     fails: impl FnMut(&Recipe) -> Option<Failure>,
 ) -> Shrunk {
-    let mut shrinking = Shrinking { best: Shrunk { recipe, failure, runs: 0 }, runs_max, fails };
+    let mut shrinking = Shrinking { best: Shrunk { recipe, failure, runs: 0 }, max_runs, fails };
     // Repeat all shrinking steps, because one reduction of the run may make further reductions possible.
-    for _ in 0..ROUNDS_MAX {
+    for _ in 0..MAX_ROUNDS {
         let before = shrinking.best.recipe.clone();
         shrinking.cut();
         shrinking.nodes();
@@ -66,7 +66,7 @@ pub fn shrink(
 
 struct Shrinking<F> {
     best: Shrunk,
-    runs_max: u64,
+    max_runs: u64,
     fails: F,
 }
 
@@ -75,7 +75,7 @@ impl<F: FnMut(&Recipe) -> Option<Failure>> Shrinking<F> {
     fn try_with(&mut self, change: impl FnOnce(&mut Recipe)) -> bool {
         let mut recipe = self.best.recipe.clone();
         change(&mut recipe);
-        if recipe == self.best.recipe || self.best.runs >= self.runs_max {
+        if recipe == self.best.recipe || self.best.runs >= self.max_runs {
             return false;
         }
         self.best.runs += 1;
@@ -196,6 +196,6 @@ impl fmt::Display for Failure {
 }
 
 /// The maximum number of passes over all shrinking steps.
-const ROUNDS_MAX: usize = 4;
+const MAX_ROUNDS: usize = 4;
 /// The precision of the search for the shortest fault phase, in microseconds.
 const UNTIL_US_STEP: u64 = 10_000;

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_replica::state_machine::{Codec, Context, FEATURE_LEVEL_MIN, StateMachine};
+use quorate_replica::state_machine::{Codec, Context, MIN_FEATURE_LEVEL, StateMachine};
 
 use crate::ended::{Ended, attempt};
 use crate::guest::{Broken, Done, Invitation, Machine};
@@ -120,7 +120,7 @@ where
     /// If `seconds` is 0 or more than an hour. A run keeps all replies in memory, so its length is limited.
     #[must_use]
     pub fn seconds(mut self, seconds: u64) -> Simulation<S> {
-        assert!((1..=SECONDS_MAX).contains(&seconds), "faults strike for a second to an hour");
+        assert!((1..=MAX_SECONDS).contains(&seconds), "faults strike for a second to an hour");
         self.seconds = seconds;
         self
     }
@@ -283,7 +283,7 @@ fn apply<S: StateMachine>(
     let mut broken = reply.as_ref().and_then(|reply| decoded::<S::Reply>(REPLY_RULE, reply).err());
     let mut breaks = |rule, what| broken = Some(Broken { rule, what });
     let mut snapshot = Vec::new();
-    if let Err(error) = machine.snapshot(FEATURE_LEVEL_MIN)(&mut snapshot) {
+    if let Err(error) = machine.snapshot(MIN_FEATURE_LEVEL)(&mut snapshot) {
         breaks("a snapshot can be written", error.to_string());
     }
     if let Some(Err(what)) = invariant.map(|invariant| invariant(machine)) {
@@ -338,4 +338,4 @@ const SEEDS: u64 = 100;
 /// The default length of the fault phase, in seconds of virtual time.
 const SECONDS: u64 = 10;
 
-const SECONDS_MAX: u64 = 3600;
+const MAX_SECONDS: u64 = 3600;

@@ -10,7 +10,7 @@ use quorate_sim::trace::TraceMode;
 use crate::stopwatch;
 
 /// Makes a failing run smaller as long as it breaks the same rule, and prints the remaining run.
-pub(crate) fn smaller(recipe: &Recipe, runs_max: u64) -> ExitCode {
+pub(crate) fn smaller(recipe: &Recipe, max_runs: u64) -> ExitCode {
     // Silence the panic hook: many of the trial runs may panic.
     std::panic::set_hook(Box::new(|_| {}));
     let watch = stopwatch();
@@ -23,13 +23,13 @@ pub(crate) fn smaller(recipe: &Recipe, runs_max: u64) -> ExitCode {
     }
     let before = failure(recipe, &ended).expect("a seed means one run: what failed fails again");
     println!("before: {before}");
-    let found = shrink(recipe.clone(), before.clone(), runs_max, |smaller| failure(smaller, &ended));
+    let found = shrink(recipe.clone(), before.clone(), max_runs, |smaller| failure(smaller, &ended));
     println!("after:  {}", found.failure);
     println!(
         "in {} runs and {} ms{}",
         found.runs,
         watch(),
-        if found.runs >= runs_max { ", which is all that it was given" } else { "" }
+        if found.runs >= max_runs { ", which is all that it was given" } else { "" }
     );
     println!("look at it:  {}", found.recipe.command("replay"));
     println!("seed {seed}: exit code {}", ended.exit_code());

@@ -1,13 +1,13 @@
 //! The snapshots of a simulated node. The production code writes, checks and installs them.
 //!
-//! Each step is a separate simulator event: taking a snapshot, writing it, making it durable, reading a piece for a peer, and storing a received piece.
+//! Each step is a separate simulator event: taking a snapshot, writing it, making it durable, reading a chunk for a peer, and storing a received chunk.
 
 use std::io;
 
 use bytes::Bytes;
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::input::{Input, Piece};
+use quorate_replica::input::{Chunk, Input};
 use quorate_wal::{
     Incoming, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter, incoming,
 };
@@ -20,12 +20,12 @@ use crate::scene::Scene;
 use crate::{levels, store};
 
 impl Running {
-    /// The node's snapshot settings: the piece size, and the highest feature level that its binary can read.
+    /// The node's snapshot settings: the chunk size, and the highest feature level that its binary can read.
     fn snapshot_options(&self, scene: &Scene) -> SnapshotOptions {
         store::snapshot_options(
             self.cluster().id,
             &scene.profile.limits,
-            levels::level_max(self.life, &scene.profile),
+            levels::max_level(self.life, &scene.profile),
         )
     }
 
@@ -177,29 +177,29 @@ impl Running {
         Ok(Stopped::No)
     }
 
-    /// Reads one piece of a snapshot for a peer.
-    pub(crate) fn read_piece(&mut self, scene: &mut Scene, to: NodeId, last: EntryId, piece: u64) -> Stopped {
+    /// Reads one chunk of a snapshot for a peer.
+    pub(crate) fn read_chunk(&mut self, scene: &mut Scene, to: NodeId, last: EntryId, chunk: u64) -> Stopped {
         let options = self.snapshot_options(scene);
         let read = SnapshotFile::open(&self.disk, &options, last).and_then(|file| {
-            let Some(file) = file else { return Ok(Piece::Gone) };
+            let Some(file) = file else { return Ok(Chunk::Gone) };
             let name = file.name();
-            Ok(file.piece(piece)?.map_or(Piece::Gone, |bytes| Piece::Here { name, piece, bytes }))
+            Ok(file.chunk(chunk)?.map_or(Chunk::Gone, |bytes| Chunk::Here { name, chunk, bytes }))
         });
         let found = match read {
             Ok(found) => found,
             Err(LogError::Corrupt { .. }) => {
-                scene.count("damaged piece of a snapshot not given to a peer");
-                Piece::Damaged
+                scene.count("damaged chunk of a snapshot not given to a peer");
+                Chunk::Damaged
             }
             Err(error) => return self.stops(scene, &error),
         };
-        self.take(scene, Input::PieceRead { to, last, found });
+        self.take(scene, Input::ChunkRead { to, last, found });
         Stopped::No
     }
 
-    /// Queues a received snapshot piece for storing. `None` discards the pieces stored so far.
-    pub(crate) fn store_piece(&mut self, scene: &mut Scene, piece: Option<(u64, Bytes)>) {
-        self.snapshots.to_store.push_back(piece);
+    /// Queues a received snapshot chunk for storing. `None` discards the chunks stored so far.
+    pub(crate) fn store_chunk(&mut self, scene: &mut Scene, chunk: Option<(u64, Bytes)>) {
+        self.snapshots.to_store.push_back(chunk);
         self.wake_store(scene);
     }
 
@@ -207,15 +207,15 @@ impl Running {
         if !self.snapshots.storing && !self.snapshots.to_store.is_empty() {
             self.snapshots.storing = true;
             let delay = scene.delays.between(5, 200);
-            scene.after(delay, Event::Work(self.life, Work::StorePiece));
+            scene.after(delay, Event::Work(self.life, Work::StoreChunk));
         }
     }
 
-    /// Stores the next queued piece of an incoming snapshot.
+    /// Stores the next queued chunk of an incoming snapshot.
     pub(crate) fn store_next(&mut self, scene: &mut Scene) -> Stopped {
         self.snapshots.storing = false;
         let stored = match self.snapshots.to_store.pop_front() {
-            Some(Some((piece, bytes))) => self.store(scene, piece, &bytes).map(Some),
+            Some(Some((chunk, bytes))) => self.store(scene, chunk, &bytes).map(Some),
             Some(None) => {
                 self.snapshots.incoming = None;
                 incoming::remove(&self.disk).map(|()| None)
@@ -232,13 +232,13 @@ impl Running {
             }
             Err(LogError::Corrupt { .. }) => {
                 scene.count("fetched snapshot was not what it promised");
-                self.take(scene, Input::PieceRefused);
+                self.take(scene, Input::ChunkRefused);
                 Stopped::No
             }
             Err(LogError::Full { .. }) => {
-                scene.count("no room for a piece of a snapshot");
+                scene.count("no room for a chunk of a snapshot");
                 self.snapshots.incoming = None;
-                self.take(scene, Input::PieceNoRoom);
+                self.take(scene, Input::ChunkNoRoom);
                 Stopped::No
             }
             Err(LogError::LevelTooNew(too_new)) => {
@@ -250,8 +250,8 @@ impl Running {
         }
     }
 
-    fn store(&mut self, scene: &mut Scene, piece: u64, bytes: &Bytes) -> Result<Input, LogError> {
-        if piece == 0 {
+    fn store(&mut self, scene: &mut Scene, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
+        if chunk == 0 {
             let options = self.snapshot_options(scene);
             let begun = Incoming::begin(&self.disk, options, bytes)?;
             if begun.next() > 1 {
@@ -259,20 +259,20 @@ impl Running {
             }
             self.snapshots.incoming = Some(begun);
         } else {
-            let Some(arriving) = &mut self.snapshots.incoming else { return Ok(Input::PieceRefused) };
-            if !arriving.take(piece, bytes)? {
-                return Ok(Input::PieceRefused);
+            let Some(arriving) = &mut self.snapshots.incoming else { return Ok(Input::ChunkRefused) };
+            if !arriving.take(chunk, bytes)? {
+                return Ok(Input::ChunkRefused);
             }
         }
-        let arriving = self.snapshots.incoming.take().expect("a piece belongs to a snapshot that has begun");
-        let (name, next, pieces) = (arriving.name(), arriving.next(), arriving.pieces());
-        let whole = if next == pieces {
+        let arriving = self.snapshots.incoming.take().expect("a chunk belongs to a snapshot that has begun");
+        let (name, next, chunks) = (arriving.name(), arriving.next(), arriving.chunks());
+        let whole = if next == chunks {
             Some(arriving.finish()?)
         } else {
             self.snapshots.incoming = Some(arriving);
             None
         };
-        Ok(Input::PieceStored { name, next, pieces, whole })
+        Ok(Input::ChunkStored { name, next, chunks, whole })
     }
 
     /// The disk failed: the node stops.

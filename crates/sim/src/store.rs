@@ -10,7 +10,7 @@ use crate::disk::SimDisk;
 use crate::profile::Limits;
 use crate::rng::Rng;
 
-/// The contents of a node's opened data folder.
+/// The contents of a node's opened data directory.
 pub(crate) struct Opened {
     /// The opened write-ahead log.
     pub(crate) log: Log<SimDisk>,
@@ -18,27 +18,27 @@ pub(crate) struct Opened {
     pub(crate) stored: Stored,
     /// All undamaged entries of the log.
     pub(crate) entries: Vec<Entry>,
-    /// The identity of the node that owns the data folder.
+    /// The identity of the node that owns the data directory.
     pub(crate) identity: Identity<SimDisk>,
 }
 
-/// Opens a node's data folder. A new folder joins `wanted.cluster` and gets `incarnation`. The
-/// node's binary supports feature levels up to `level_max`.
-pub(crate) fn open_folder(
+/// Opens a node's data directory. A new directory joins `wanted.cluster` and gets `incarnation`. The
+/// node's binary supports feature levels up to `max_level`.
+pub(crate) fn open_directory(
     disk: &SimDisk,
     wanted: Wanted,
     incarnation: u128,
     limits: &Limits,
-    level_max: Level,
+    max_level: Level,
 ) -> Result<Opened, LogError> {
     let dir = DataDir::open(disk.clone())?;
     let (identity, _) = Identity::open_or_create(&dir, wanted, incarnation)?;
-    let Limits { window_bytes_max, segment_bytes, .. } = *limits;
+    let Limits { max_window_bytes, segment_bytes, .. } = *limits;
     let options = LogOptions {
         segment_bytes,
-        window_bytes_max,
+        max_window_bytes,
         opens_damaged: true,
-        level_max,
+        max_level,
         ..identity.log_options()
     };
     let (log, stored) = Log::open(dir, options)?;
@@ -58,11 +58,11 @@ pub(crate) fn next_start(disk: &SimDisk) -> Option<StartId> {
 pub(crate) fn open(
     disk: &SimDisk,
     voters: &[NodeId],
-    window_bytes_max: usize,
+    max_window_bytes: usize,
     segment_bytes: u64,
 ) -> Result<(Log<SimDisk>, Stored, Vec<Entry>), LogError> {
     let cluster = owner_of(disk)?.map_or(CLUSTER, |owner| owner.cluster);
-    let options = LogOptions { cluster, ..options(voters, window_bytes_max, segment_bytes) };
+    let options = LogOptions { cluster, ..options(voters, max_window_bytes, segment_bytes) };
     let (log, stored) = Log::open(DataDir::open(disk.clone())?, options)?;
     let entries = held(&log, disk, &stored)?;
     Ok((log, stored, entries))
@@ -82,9 +82,9 @@ fn held(log: &Log<SimDisk>, disk: &SimDisk, stored: &Stored) -> Result<Vec<Entry
     Ok(entries)
 }
 
-fn options(voters: &[NodeId], window_bytes_max: usize, segment_bytes: u64) -> LogOptions {
+fn options(voters: &[NodeId], max_window_bytes: usize, segment_bytes: u64) -> LogOptions {
     let bootstrap = (!voters.is_empty()).then(|| Membership::of_voters(voters.iter().copied()));
-    LogOptions { segment_bytes, window_bytes_max, opens_damaged: true, ..LogOptions::new(CLUSTER, bootstrap) }
+    LogOptions { segment_bytes, max_window_bytes, opens_damaged: true, ..LogOptions::new(CLUSTER, bootstrap) }
 }
 
 /// The ids of all entries of a log, damaged or not.
@@ -97,13 +97,13 @@ pub(crate) fn ids_of(stored: &Stored) -> Vec<EntryId> {
     ids
 }
 
-/// The snapshot settings for the scripted protocol tests in `golden`. They split a snapshot into very small pieces.
+/// The snapshot settings for the scripted protocol tests in `golden`. They split a snapshot into very small chunks.
 pub(crate) const SNAPSHOTS: SnapshotOptions =
-    SnapshotOptions { cluster: CLUSTER, group: GroupId(0), piece_bytes: 64, level_max: Level::MAX };
+    SnapshotOptions { cluster: CLUSTER, group: GroupId(0), chunk_bytes: 64, max_level: Level::MAX };
 
-/// The snapshot settings for simulated nodes, with the piece size of the run.
-pub(crate) fn snapshot_options(cluster: ClusterId, limits: &Limits, level_max: Level) -> SnapshotOptions {
-    SnapshotOptions { cluster, piece_bytes: limits.piece_bytes, level_max, ..SNAPSHOTS }
+/// The snapshot settings for simulated nodes, with the chunk size of the run.
+pub(crate) fn snapshot_options(cluster: ClusterId, limits: &Limits, max_level: Level) -> SnapshotOptions {
+    SnapshotOptions { cluster, chunk_bytes: limits.chunk_bytes, max_level, ..SNAPSHOTS }
 }
 
 /// Reads all entries in `from..=through` from the log.

@@ -46,8 +46,8 @@ impl Trace {
         self.lines_len += 1;
         if self.mode == TraceMode::Keep {
             // The trace can be large: drop its older half when the limit is reached.
-            if self.lines.len() >= LINES_KEPT_MAX {
-                self.lines.drain(..LINES_KEPT_MAX / 2);
+            if self.lines.len() >= MAX_LINES_KEPT {
+                self.lines.drain(..MAX_LINES_KEPT / 2);
             }
             self.lines.push(line);
         }
@@ -93,4 +93,4 @@ pub const LEGEND: &str = "\
 #   n1 t2 leader last 2:9 commit 8 of n3   the state after a turn that changed it, and whom it follows
 #   c1 -> n2 / <- operation 4              a client asks n2 / is answered; c1:4 is value 4 of client 1 in its own list";
 
-const LINES_KEPT_MAX: usize = 2_000_000;
+const MAX_LINES_KEPT: usize = 2_000_000;

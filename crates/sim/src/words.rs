@@ -25,9 +25,9 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
         PeerMessage::StatusReply { .. } => ("status-reply", String::new()),
         PeerMessage::ClusterRequest { request, .. } => ("cluster", format!("{request:?}")),
-        PeerMessage::SnapshotAsk { last, piece } => ("snapshot-ask", format!("up to {last}, piece {piece}")),
-        PeerMessage::SnapshotPiece { name, piece, bytes } => {
-            ("snapshot-piece", format!("up to {}, piece {piece}, {} bytes", name.last, bytes.len()))
+        PeerMessage::SnapshotAsk { last, chunk } => ("snapshot-ask", format!("up to {last}, chunk {chunk}")),
+        PeerMessage::SnapshotChunk { name, chunk, bytes } => {
+            ("snapshot-chunk", format!("up to {}, chunk {chunk}, {} bytes", name.last, bytes.len()))
         }
         PeerMessage::SnapshotGone { last } => ("snapshot-gone", format!("up to {last}")),
         PeerMessage::SnapshotFetching { last } => ("snapshot-fetching", format!("up to {last}")),

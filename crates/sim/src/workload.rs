@@ -132,7 +132,7 @@ impl Client {
 
     /// Schedules the client's first operation.
     pub fn start(&mut self, scene: &mut Scene) {
-        self.operation_final = Some(scene.profile.operations_max);
+        self.operation_final = Some(scene.profile.max_operations);
         self.rest(scene);
     }
 
@@ -255,8 +255,8 @@ impl Client {
         let command = if self.moves_machine {
             Some(self.machine_command())
         } else {
-            // Send job commands only if `pending_bytes_max` is large enough for the command that defines the machine `jobs`.
-            let has_room = scene.profile.limits.pending_bytes_max > DEFINITION_BYTES;
+            // Send job commands only if `max_pending_bytes` is large enough for the command that defines the machine `jobs`.
+            let has_room = scene.profile.limits.max_pending_bytes > DEFINITION_BYTES;
             has_room.then(|| jobs::next_command(&mut self.jobs, scene.checks.jobs.newest()))
         };
         Append { client: self.id.0, value: self.value_last, command }
@@ -268,8 +268,8 @@ impl Client {
     fn next_shared(&mut self, scene: &Scene) -> Append {
         self.shared_len += 1;
         let value = u64::from(self.id.0) << 32 | self.shared_len;
-        // Use the machine `versioned` only if `pending_bytes_max` is large enough for the command that defines it.
-        if scene.profile.limits.pending_bytes_max > DEFINITION_BYTES && self.versions.chance(300) {
+        // Use the machine `versioned` only if `max_pending_bytes` is large enough for the command that defines it.
+        if scene.profile.limits.max_pending_bytes > DEFINITION_BYTES && self.versions.chance(300) {
             return Append { client: SHARED, value, command: Some(self.next_versioned(scene)) };
         }
         let (machine, id) = ("lifecycle".to_string(), "shared".to_string());
@@ -349,9 +349,9 @@ impl Client {
             scene.after(CLIENT_DELAY_US, Event::Request { node, request });
         }
         // Exponential backoff: without it, retries would overload a slow cluster.
-        let timeout_us = scene.profile.limits.client_timeout_us << self.attempts.min(TIMEOUT_DOUBLINGS_MAX);
+        let timeout_us = scene.profile.limits.client_timeout_us << self.attempts.min(MAX_TIMEOUT_DOUBLINGS);
         self.attempts += 1;
-        self.set_alarm(scene, timeout_us.min(TIMEOUT_US_MAX));
+        self.set_alarm(scene, timeout_us.min(MAX_TIMEOUT_US));
     }
 
     /// Handles a response, which may belong to an earlier operation.
@@ -670,9 +670,9 @@ fn moved_as_wished(append: &Append, appended: &Appended) -> bool {
 /// An upper bound on the size of a proposal that defines a machine, in bytes.
 const DEFINITION_BYTES: usize = 4096;
 
-const TIMEOUT_DOUBLINGS_MAX: u32 = 10;
+const MAX_TIMEOUT_DOUBLINGS: u32 = 10;
 
-const TIMEOUT_US_MAX: u64 = 2_000_000;
+const MAX_TIMEOUT_US: u64 = 2_000_000;
 
 /// After how long a client that lost an answer repeats its request, in microseconds.
 const LOST_ANSWER_US: u64 = (KEY_DELAY_MS + 1_000) * 1_000;

@@ -180,7 +180,7 @@ impl World {
             return Ok(self.report());
         }
         self.heal()?;
-        let deadline_us = self.scene.profile.faulty_us + self.scene.profile.healing_us_max;
+        let deadline_us = self.scene.profile.faulty_us + self.scene.profile.max_healing_us;
         while !self.has_converged() {
             if self.scene.is_replaced {
                 return Ok(self.report());
@@ -368,11 +368,11 @@ impl World {
         let leads = self.leader().is_some();
         let scene = &mut self.scene;
         let (leaders, committed) = (scene.checks.leaders(), scene.checks.committed());
-        let pause_us_max = scene.profile.limits.election_timeout_ticks * TICK_US * 3 / 4;
+        let max_pause_us = scene.profile.limits.election_timeout_ticks * TICK_US * 3 / 4;
         // Allow any pause in commits while large messages to a follower are dropped. Replies to forwarded writes cannot reach
         // that follower, so all clients may be blocked on it.
-        let pause_us_max = if scene.network.is_limited() { u64::MAX } else { pause_us_max };
-        scene.checks.calm.watch(scene.now_us, (leaders, leads), committed, pause_us_max)
+        let max_pause_us = if scene.network.is_limited() { u64::MAX } else { max_pause_us };
+        scene.checks.calm.watch(scene.now_us, (leaders, leads), committed, max_pause_us)
     }
 
     /// Panics or reports a broken rule if `drill` is set, to test how failures are reported.

@@ -16,10 +16,10 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::folder::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
+use crate::directory::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
 use crate::name::{Holder, Name, SCHEME, is_plain};
 
-/// The certificate authority of a cluster. Its folder holds `ca.crt` and `ca.key`. Do not copy `ca.key` to the nodes.
+/// The certificate authority of a cluster. Its directory holds `ca.crt` and `ca.key`. Do not copy `ca.key` to the nodes.
 pub struct Authority {
     domain: String,
     certificate: String,
@@ -27,11 +27,11 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new authority, and writes `ca.crt` and `ca.key` into `folder`.
+    /// Makes a new authority, and writes `ca.crt` and `ca.key` into `directory`.
     ///
     /// # Errors
-    /// If the folder has an authority already, or cannot be written.
-    pub fn create(folder: &Path, domain: &str) -> Result<Authority, TlsError> {
+    /// If the directory has an authority already, or cannot be written.
+    pub fn create(directory: &Path, domain: &str) -> Result<Authority, TlsError> {
         if !is_plain(domain) {
             return Err(TlsError(format!(
                 "{domain:?} is not a valid domain: use up to 64 letters, digits, `.`, `-` and `_`"
@@ -39,30 +39,30 @@ impl Authority {
         }
         // `ca.crt` alone is the normal case on a node, or after the key was moved offline.
         if let Some(file) =
-            [CA_KEY_FILE, CA_FILE].iter().find(|file| folder.join(file).symlink_metadata().is_ok())
+            [CA_KEY_FILE, CA_FILE].iter().find(|file| directory.join(file).symlink_metadata().is_ok())
         {
             return Err(TlsError(format!(
                 "{} holds an authority already ({file}); a new one would make all its certificates invalid",
-                folder.display()
+                directory.display()
             )));
         }
         let key = new_key()?;
         let params = authority_params(domain)?;
         let certificate = params.self_signed(&key).map_err(failed)?.pem();
-        make_folder(folder)?;
-        write(&folder.join(CA_FILE), &certificate, 0o644)?;
-        write(&folder.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
+        make_directory(directory)?;
+        write(&directory.join(CA_FILE), &certificate, 0o644)?;
+        write(&directory.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
         Ok(Authority { domain: domain.to_owned(), certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Loads the certificate authority from `ca.crt` and `ca.key` in `folder`.
+    /// Loads the certificate authority from `ca.crt` and `ca.key` in `directory`.
     ///
     /// # Errors
-    /// If the folder holds no valid authority.
-    pub fn open(folder: &Path) -> Result<Authority, TlsError> {
+    /// If the directory holds no valid authority.
+    pub fn open(directory: &Path) -> Result<Authority, TlsError> {
         let read = |name: &str| {
-            fs::read_to_string(folder.join(name)).map_err(|error| {
-                let path = folder.join(name);
+            fs::read_to_string(directory.join(name)).map_err(|error| {
+                let path = directory.join(name);
                 TlsError(format!("{}: {error}; `quorate cert init` makes an authority", path.display()))
             })
         };
@@ -72,25 +72,25 @@ impl Authority {
             certificate.valid_uri_names().find_map(|uri| uri.strip_prefix(SCHEME).map(str::to_owned))
         });
         let domain = domain.ok_or_else(|| {
-            TlsError(format!("{} was not made by `quorate cert init`", folder.join(CA_FILE).display()))
+            TlsError(format!("{} was not made by `quorate cert init`", directory.join(CA_FILE).display()))
         })?;
         let key = KeyPair::from_pem(&key).map_err(failed)?;
         let issuer = Issuer::new(authority_params(&domain)?, key);
         Ok(Authority { domain, certificate, issuer })
     }
 
-    /// Makes a certificate and writes it into `folder`, with its key and the certificate of the authority. Earlier files are
+    /// Makes a certificate and writes it into `directory`, with its key and the certificate of the authority. Earlier files are
     /// replaced; a running node reads the new ones within seconds. `hosts` are the names and addresses at which clients reach a
     /// node. `localhost` is always among them.
     ///
     /// # Errors
-    /// If a name is invalid, or the folder cannot be written.
+    /// If a name is invalid, or the directory cannot be written.
     pub fn issue(
         &self,
         holder: &Holder,
         hosts: &[String],
         valid: RangeInclusive<SystemTime>,
-        folder: &Path,
+        directory: &Path,
     ) -> Result<(), TlsError> {
         let name = Name { domain: self.domain.clone(), holder: holder.clone() };
         if Name::parse(&name.to_string()).is_none() {
@@ -117,10 +117,10 @@ impl Authority {
         (params.not_before, params.not_after) = ((*valid.start()).into(), (*valid.end()).into());
         let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
-        make_folder(folder)?;
-        write(&folder.join(CA_FILE), &self.certificate, 0o644)?;
-        write(&folder.join(KEY_FILE), &key.serialize_pem(), 0o600)?;
-        write(&folder.join(CERTIFICATE_FILE), &certificate.pem(), 0o644)
+        make_directory(directory)?;
+        write(&directory.join(CA_FILE), &self.certificate, 0o644)?;
+        write(&directory.join(KEY_FILE), &key.serialize_pem(), 0o600)?;
+        write(&directory.join(CERTIFICATE_FILE), &certificate.pem(), 0o644)
     }
 }
 
@@ -154,11 +154,11 @@ fn text(name: &str) -> Result<Ia5String, TlsError> {
         .map_err(|_| TlsError(format!("{name:?} is not a valid host name; write non-ASCII names as xn--…")))
 }
 
-/// Makes a folder that only its owner can read.
-fn make_folder(folder: &Path) -> Result<(), TlsError> {
-    let made =
-        fs::create_dir_all(folder).and_then(|()| fs::set_permissions(folder, Permissions::from_mode(0o700)));
-    made.map_err(|error| TlsError(format!("cannot make the folder {}: {error}", folder.display())))
+/// Makes a directory that only its owner can read.
+fn make_directory(directory: &Path) -> Result<(), TlsError> {
+    let made = fs::create_dir_all(directory)
+        .and_then(|()| fs::set_permissions(directory, Permissions::from_mode(0o700)));
+    made.map_err(|error| TlsError(format!("cannot make the directory {}: {error}", directory.display())))
 }
 
 /// Writes a file under a temporary name and then renames it, so that a reader never sees a partial file.

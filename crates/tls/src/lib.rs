@@ -1,6 +1,6 @@
 //! TLS between the nodes of a cluster, and between clients and nodes.
 //!
-//! A folder holds everything that one side needs, under the names that Kubernetes uses for its secrets:
+//! A directory holds everything that one side needs, under the names that Kubernetes uses for its secrets:
 //!
 //! | file | content |
 //! |---|---|
@@ -14,18 +14,18 @@
 //!
 //! *Knows nothing of* consensus, messages between nodes, or HTTP.
 //!
-//! Reading order: `name`, `folder` (the files and their checks), `tls` (connections), `issue` (makes certificates).
+//! Reading order: `name`, `directory` (the files and their checks), `tls` (connections), `issue` (makes certificates).
 
+mod directory;
 mod expiry;
-mod folder;
 #[cfg(feature = "issue")]
 pub mod issue;
 mod name;
 mod stream;
 mod tls;
 
+pub use directory::{ClientTls, TlsError, TlsFailure, tls_failure};
 pub use expiry::Expiry;
-pub use folder::{ClientTls, TlsError, TlsFailure, tls_failure};
 pub use name::{Holder, Name};
 pub use stream::Stream;
 pub use tls::{Shown, Tls};

@@ -12,30 +12,30 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use crate::directory::{ClientTls, Files, Loaded, TlsError, holder_in, in_words, tls_failure};
 use crate::expiry::Expiry;
-use crate::folder::{ClientTls, Files, Loaded, TlsError, holder_in, in_words, tls_failure};
 use crate::name::{Holder, Name};
 use crate::stream::Stream;
 
 /// The certificates of a node. Clones are cheap and share them.
 #[derive(Clone)]
 pub struct Tls {
-    folder: Arc<PathBuf>,
+    directory: Arc<PathBuf>,
     loaded: Arc<watch::Sender<Arc<Loaded>>>,
     /// The Unix time, in seconds, of the last warning about a client's certificate.
     warned_at_s: Arc<AtomicU64>,
 }
 
 impl Tls {
-    /// Reads the folder of a node: `ca.crt`, `tls.crt` and `tls.key`.
+    /// Reads the directory of a node: `ca.crt`, `tls.crt` and `tls.key`.
     ///
     /// # Errors
     /// If a file is missing or invalid, or if the node's certificate is not valid now.
-    pub fn open(folder: &Path) -> Result<Tls, TlsError> {
-        let in_folder = |error: TlsError| TlsError(format!("{}: {error}", folder.display()));
-        let loaded = Files::read(folder).and_then(Loaded::new).map_err(in_folder)?;
+    pub fn open(directory: &Path) -> Result<Tls, TlsError> {
+        let in_directory = |error: TlsError| TlsError(format!("{}: {error}", directory.display()));
+        let loaded = Files::read(directory).and_then(Loaded::new).map_err(in_directory)?;
         Ok(Tls {
-            folder: Arc::new(folder.to_owned()),
+            directory: Arc::new(directory.to_owned()),
             loaded: Arc::new(watch::Sender::new(Arc::new(loaded))),
             warned_at_s: Arc::default(),
         })
@@ -69,7 +69,7 @@ impl Tls {
         }
         Err(TlsError(format!(
             "the certificate in {} is for {own}, and this is node {id}; `quorate cert node {id}` makes the right one",
-            self.folder.display()
+            self.directory.display()
         )))
     }
 
@@ -78,7 +78,7 @@ impl Tls {
     /// # Errors
     /// As [`Tls::open`]. Then the old certificates stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        let files = Files::read(&self.folder)?;
+        let files = Files::read(&self.directory)?;
         if files == self.loaded.borrow().files {
             return Ok(false);
         }
@@ -91,29 +91,29 @@ impl Tls {
         Ok(true)
     }
 
-    /// Reads the folder again every few seconds, for ever. So new certificates need neither a signal nor a restart.
+    /// Reads the directory again every few seconds, for ever. So new certificates need neither a signal nor a restart.
     pub async fn keep_current(self) {
         let mut last = None;
         let mut warned = false;
         loop {
             tokio::time::sleep(RELOAD_EVERY).await;
-            let folder = self.folder.display();
+            let directory = self.directory.display();
             // Reload on a blocking thread: if the disk hangs, the async tasks that send heartbeats must keep running.
             let tls = self.clone();
             let Ok(result) = tokio::task::spawn_blocking(move || tls.reload()).await else { continue };
             match &result {
-                Ok(true) => tracing::info!(%folder, "uses new certificates"),
+                Ok(true) => tracing::info!(%directory, "uses new certificates"),
                 Ok(false) => {}
                 // An error that repeats is logged only the first time.
                 Err(error) if last.as_ref() == Some(error) => {}
                 Err(error) => {
-                    tracing::warn!(%folder, %error, "cannot use the new certificates, continues with the old ones")
+                    tracing::warn!(%directory, %error, "cannot use the new certificates, continues with the old ones")
                 }
             }
             last = result.err();
             let expires = self.expiry().is_within(EXPIRY_WARNING);
             if expires && !warned {
-                tracing::warn!(%folder, "the certificate or its CA expires within 14 days: renew it");
+                tracing::warn!(%directory, "the certificate or its CA expires within 14 days: renew it");
             }
             warned = expires;
         }
@@ -210,7 +210,7 @@ impl Loaded {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("Tls").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 

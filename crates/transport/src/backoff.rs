@@ -30,7 +30,7 @@ impl ReconnectPauses {
             failures: 0,
             state: state.max(1),
             quick_ms: &[],
-            credit: CREDIT_MAX,
+            credit: MAX_CREDIT,
         }
     }
 
@@ -49,7 +49,7 @@ impl ReconnectPauses {
     /// Starts over with quick attempts after a connection that `lasted` this long, unless the peer keeps closing
     /// its connections at once. Then the backoff continues to grow.
     pub(crate) fn on_connection_lost(&mut self, lasted: Duration) {
-        self.credit = self.credit.saturating_add(lasted).min(CREDIT_MAX);
+        self.credit = self.credit.saturating_add(lasted).min(MAX_CREDIT);
         self.quick_ms = &[];
         if let Some(credit) = self.credit.checked_sub(QUICK_COST) {
             (self.credit, self.failures, self.quick_ms) = (credit, 0, &QUICK_MS);
@@ -68,9 +68,9 @@ impl ReconnectPauses {
 /// The pauses before the first attempts after a lost connection, in milliseconds. One attempt is not enough: a dying
 /// process may close its connections before its listener.
 const QUICK_MS: [u64; 7] = [0, 1, 2, 4, 8, 16, 32];
-/// With `CREDIT_MAX`, allows ten series of quick attempts in a row, and five a second in the long run.
+/// With `MAX_CREDIT`, allows ten series of quick attempts in a row, and five a second in the long run.
 const QUICK_COST: Duration = Duration::from_millis(200);
-const CREDIT_MAX: Duration = Duration::from_secs(2);
+const MAX_CREDIT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

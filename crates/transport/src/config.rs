@@ -2,40 +2,40 @@
 
 use std::time::Duration;
 
-use crate::frame::{FRAME_HEADER_BYTES, WIRE_VERSION_MAX};
+use crate::frame::{FRAME_HEADER_BYTES, MAX_WIRE_VERSION};
 
 /// The limits of the connections between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransportConfig {
     /// The largest body of a frame in bytes. Sender and receiver refuse a larger frame before they allocate memory
     /// for it. The value should be the same on all nodes: a receiver with a lower limit closes the connection.
-    pub frame_body_bytes_max: usize,
+    pub max_frame_body_bytes: usize,
     /// The maximum number of frames in the send queue for one peer. It must exceed the number of messages that the Raft core keeps in flight;
     /// otherwise the queue overflows even for a healthy peer. If the queue is full, [`crate::Link::try_send`] returns an error.
-    pub peer_queue_len_max: usize,
+    pub max_peer_queue_len: usize,
     /// How many bytes of frames may wait for one peer, headers included. Must hold at least one frame of the largest
     /// size.
-    pub peer_queue_bytes_max: usize,
+    pub max_peer_queue_bytes: usize,
     /// Small frames are copied into one buffer of up to this many bytes, so that they share a write. A body that does not fit is written
     /// together with the buffer, without a copy.
-    pub write_batch_bytes_max: usize,
+    pub max_write_batch_bytes: usize,
     /// The largest read from the socket in bytes.
     pub read_buffer_bytes: usize,
     /// How many frames one message to the inbox may hold.
-    pub inbound_batch_len_max: usize,
+    pub max_inbound_batch_len: usize,
     /// How many bytes of frames of one connection may wait in the inbox, headers included. Above that the connection
     /// is not read, so that TCP slows the sender down. Must hold at least one frame of the largest size.
-    pub inbound_bytes_max: usize,
+    pub max_inbound_bytes: usize,
     /// The maximum total size of the received frames that wait in the inbox, over all connections, in bytes. It should be several times
-    /// `inbound_bytes_max`, so that one peer cannot fill the inbox alone.
-    pub inbound_bytes_total_max: usize,
+    /// `max_inbound_bytes`, so that one peer cannot fill the inbox alone.
+    pub max_inbound_bytes_total: usize,
     /// How many incoming connections may be in their handshake at once. Above the limit the oldest is closed.
-    pub handshakes_max: usize,
+    pub max_handshakes: usize,
     /// How many incoming connections this node keeps. Above the limit the oldest is closed. Allow at least two for each
     /// member.
-    pub connections_max: usize,
+    pub max_connections: usize,
     /// The maximum number of incoming connections from nodes that are not cluster members. Above this limit, the oldest of them is closed.
-    pub strangers_max: usize,
+    pub max_strangers: usize,
     /// The time limit for connecting to one IP address, in milliseconds. It does not include the DNS lookup.
     pub connect_timeout_ms: u64,
     /// The time limit for a handshake on both sides, in milliseconds.
@@ -49,7 +49,7 @@ pub struct TransportConfig {
     /// After a lost connection, a few quick attempts come first.
     pub backoff_first_ms: u64,
     /// The largest pause between two attempts to connect, in milliseconds.
-    pub backoff_max_ms: u64,
+    pub max_backoff_ms: u64,
     /// After this time without data the operating system probes the connection, in milliseconds (rounded up to
     /// seconds).
     pub keepalive_idle_ms: u64,
@@ -57,35 +57,35 @@ pub struct TransportConfig {
     pub keepalive_interval_ms: u64,
     /// After this many unanswered TCP keepalive probes the connection is closed.
     pub keepalive_probes: u32,
-    /// The newest version of the wire format that this node speaks, at most [`WIRE_VERSION_MAX`]. Each connection
+    /// The newest version of the wire format that this node speaks, at most [`MAX_WIRE_VERSION`]. Each connection
     /// uses the newest version that both sides speak.
-    pub wire_version_max: u16,
+    pub max_wire_version: u16,
 }
 
 impl Default for TransportConfig {
     fn default() -> TransportConfig {
         TransportConfig {
-            frame_body_bytes_max: 16 * 1024 * 1024,
-            peer_queue_len_max: 4096,
-            peer_queue_bytes_max: 64 * 1024 * 1024,
-            write_batch_bytes_max: 8 * 1024,
+            max_frame_body_bytes: 16 * 1024 * 1024,
+            max_peer_queue_len: 4096,
+            max_peer_queue_bytes: 64 * 1024 * 1024,
+            max_write_batch_bytes: 8 * 1024,
             read_buffer_bytes: 128 * 1024,
-            inbound_batch_len_max: 256,
-            inbound_bytes_max: 32 * 1024 * 1024,
-            inbound_bytes_total_max: 256 * 1024 * 1024,
-            handshakes_max: 64,
-            connections_max: 128,
-            strangers_max: 8,
+            max_inbound_batch_len: 256,
+            max_inbound_bytes: 32 * 1024 * 1024,
+            max_inbound_bytes_total: 256 * 1024 * 1024,
+            max_handshakes: 64,
+            max_connections: 128,
+            max_strangers: 8,
             connect_timeout_ms: 3_000,
             handshake_timeout_ms: 3_000,
             write_timeout_ms: 10_000,
             unacknowledged_timeout_ms: 5_000,
             backoff_first_ms: 50,
-            backoff_max_ms: 1_000,
+            max_backoff_ms: 1_000,
             keepalive_idle_ms: 5_000,
             keepalive_interval_ms: 2_000,
             keepalive_probes: 3,
-            wire_version_max: WIRE_VERSION_MAX,
+            max_wire_version: MAX_WIRE_VERSION,
         }
     }
 }
@@ -97,14 +97,14 @@ impl TransportConfig {
     /// A description of the first contradiction, for the person who wrote the settings.
     pub fn validate(&self) -> Result<(), String> {
         let counts = [
-            ("frame_body_bytes_max", self.frame_body_bytes_max),
-            ("peer_queue_len_max", self.peer_queue_len_max),
-            ("write_batch_bytes_max", self.write_batch_bytes_max),
+            ("max_frame_body_bytes", self.max_frame_body_bytes),
+            ("max_peer_queue_len", self.max_peer_queue_len),
+            ("max_write_batch_bytes", self.max_write_batch_bytes),
             ("read_buffer_bytes", self.read_buffer_bytes),
-            ("inbound_batch_len_max", self.inbound_batch_len_max),
-            ("handshakes_max", self.handshakes_max),
-            ("connections_max", self.connections_max),
-            ("strangers_max", self.strangers_max),
+            ("max_inbound_batch_len", self.max_inbound_batch_len),
+            ("max_handshakes", self.max_handshakes),
+            ("max_connections", self.max_connections),
+            ("max_strangers", self.max_strangers),
         ];
         for (name, value) in counts {
             if value == 0 {
@@ -125,34 +125,34 @@ impl TransportConfig {
                 return Err(format!("{name} must be at least 1"));
             }
         }
-        if u32::try_from(self.frame_body_bytes_max).is_err() {
-            return Err("frame_body_bytes_max must fit the frame's 32-bit length".to_owned());
+        if u32::try_from(self.max_frame_body_bytes).is_err() {
+            return Err("max_frame_body_bytes must fit the frame's 32-bit length".to_owned());
         }
-        if self.peer_queue_bytes_max < self.frame_body_bytes_max + FRAME_HEADER_BYTES {
+        if self.max_peer_queue_bytes < self.max_frame_body_bytes + FRAME_HEADER_BYTES {
             return Err(
-                "peer_queue_bytes_max must hold at least one frame of frame_body_bytes_max and its header"
+                "max_peer_queue_bytes must hold at least one frame of max_frame_body_bytes and its header"
                     .to_owned(),
             );
         }
-        if self.inbound_bytes_max < self.frame_body_bytes_max + FRAME_HEADER_BYTES
-            || self.inbound_bytes_max > INBOUND_BYTES_CAP
+        if self.max_inbound_bytes < self.max_frame_body_bytes + FRAME_HEADER_BYTES
+            || self.max_inbound_bytes > INBOUND_BYTES_CAP
         {
             return Err(
-                "inbound_bytes_max must hold at least one frame of frame_body_bytes_max and its header, and be at most 1 GiB"
+                "max_inbound_bytes must hold at least one frame of max_frame_body_bytes and its header, and be at most 1 GiB"
                     .to_owned(),
             );
         }
-        if !(self.inbound_bytes_max..=INBOUND_BYTES_CAP).contains(&self.inbound_bytes_total_max) {
+        if !(self.max_inbound_bytes..=INBOUND_BYTES_CAP).contains(&self.max_inbound_bytes_total) {
             return Err(
-                "inbound_bytes_total_max must be at least inbound_bytes_max and at most 1 GiB".to_owned()
+                "max_inbound_bytes_total must be at least max_inbound_bytes and at most 1 GiB".to_owned()
             );
         }
-        if self.backoff_max_ms < self.backoff_first_ms {
-            return Err("backoff_max_ms must not be below backoff_first_ms".to_owned());
+        if self.max_backoff_ms < self.backoff_first_ms {
+            return Err("max_backoff_ms must not be below backoff_first_ms".to_owned());
         }
-        if self.wire_version_max > WIRE_VERSION_MAX {
+        if self.max_wire_version > MAX_WIRE_VERSION {
             return Err(format!(
-                "wire_version_max must be at most {WIRE_VERSION_MAX}: no newer one is known here"
+                "max_wire_version must be at most {MAX_WIRE_VERSION}: no newer one is known here"
             ));
         }
         if self.keepalive_probes == 0 {
@@ -170,5 +170,5 @@ impl TransportConfig {
     }
 }
 
-/// The upper limit for `inbound_bytes_max` and `inbound_bytes_total_max`: their semaphores take 32-bit counts.
+/// The upper limit for `max_inbound_bytes` and `max_inbound_bytes_total`: their semaphores take 32-bit counts.
 const INBOUND_BYTES_CAP: usize = 1 << 30;

@@ -20,17 +20,17 @@ pub struct Identity {
     pub group: GroupId,
     /// The node's id.
     pub node: NodeId,
-    /// The random id of the node's data folder, as shown to the other side of the connection. A node that has lost its disk comes back with a
+    /// The random id of the node's data directory, as shown to the other side of the connection. A node that has lost its disk comes back with a
     /// different incarnation.
     pub incarnation: u128,
 }
 
-/// The values in a handshake by which a peer detects that the sender's data folder was replaced or is an older copy.
+/// The values in a handshake by which a peer detects that the sender's data directory was replaced or is an older copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shown {
-    /// The random id of the node's data folder. A new folder has a different incarnation.
+    /// The random id of the node's data directory. A new directory has a different incarnation.
     pub incarnation: u128,
-    /// Identifies the current run of the node. A peer that has seen a later run knows that the node uses an older copy of its data folder.
+    /// Identifies the current run of the node. A peer that has seen a later run knows that the node uses an older copy of its data directory.
     pub start: StartId,
     /// Whether the node neither votes nor counts, because it has lost data.
     pub behind: bool,
@@ -51,17 +51,17 @@ pub enum PeerFault {
     /// This node does not know the other one as a member.
     #[error("the node is not a member")]
     UnknownNode,
-    /// The peer's incarnation (the id of its data folder) differs from the recorded one, and this node has not found it at the peer's address.
+    /// The peer's incarnation (the id of its data directory) differs from the recorded one, and this node has not found it at the peer's address.
     #[error("its incarnation was {known:032x} before")]
     OtherIncarnation {
         /// The incarnation that this node has recorded for the peer.
         known: u128,
     },
-    /// The peer runs on a data folder that a later incarnation has replaced.
+    /// The peer runs on a data directory that a later incarnation has replaced.
     #[error("its data directory was replaced by a later one")]
     RetiredIncarnation,
-    /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data folder, or a second process has started on a
-    /// copy of that folder.
+    /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data directory, or a second process has started on a
+    /// copy of that directory.
     #[error("a newer start of the node is known: number {}", known.number)]
     OlderStart {
         /// The id of the peer's most recent start that this node has seen.
@@ -124,7 +124,7 @@ pub struct Endpoint {
     pub identity: Identity,
     /// The cluster of this node, or the search for it.
     pub bootstrap: Arc<SharedBootstrap>,
-    /// Returns the incarnation (the id of the data folder) that this node sends to the given peer. Each peer gets a different value, so a peer cannot
+    /// Returns the incarnation (the id of the data directory) that this node sends to the given peer. Each peer gets a different value, so a peer cannot
     /// use its value to impersonate this node to other peers.
     pub incarnation_for: Arc<dyn Fn(NodeId) -> u128 + Send + Sync>,
     /// The limits and timeouts of the connections.
@@ -166,7 +166,7 @@ pub(crate) fn check_certificate(certificate: Option<&Certificate>, peer: NodeId)
         Some(Certificate { holder, .. }) if *holder != Holder::Node(peer.get()) => Err(Refusal {
             code: RefusalCode::WrongCertificate,
             text: format!(
-                "the certificate is for {holder}, not for node {0}: give node {0} the folder that `quorate cert node {0}` makes",
+                "the certificate is for {holder}, not for node {0}: give node {0} the directory that `quorate cert node {0}` makes",
                 peer.get()
             ),
             known_start: None,

@@ -14,7 +14,7 @@ pub enum SendError {
     /// The queue is full: the peer or the network is slower than the sender.
     #[error("the queue to the peer is full")]
     Full,
-    /// The body exceeds `frame_body_bytes_max`: the peer would close the connection.
+    /// The body exceeds `max_frame_body_bytes`: the peer would close the connection.
     #[error("the frame is larger than the limit")]
     TooLarge,
 }
@@ -72,7 +72,7 @@ pub enum HandshakeError {
     Http,
     /// The other side sent TLS data instead of a Quorate handshake.
     #[error(
-        "the other side uses TLS, and this node does not: give all nodes of the cluster a TLS folder, or none"
+        "the other side uses TLS, and this node does not: give all nodes of the cluster a TLS directory, or none"
     )]
     Tls,
     /// The received data does not start with the magic bytes of Quorate's peer protocol.
@@ -110,7 +110,7 @@ pub enum RefusalCode {
     WrongNode,
     /// The called node does not know the caller as a member.
     UnknownNode,
-    /// The caller's incarnation (the id of its data folder) differs from the incarnation that the called node has recorded.
+    /// The caller's incarnation (the id of its data directory) differs from the incarnation that the called node has recorded.
     OtherIncarnation,
     /// An internal error prevented the accepting node from checking whether the connecting node is a known member.
     Unanswered,
@@ -208,7 +208,7 @@ pub enum LinkError {
     /// A newer connection of the same peer has taken over, or this node closed the connection.
     #[error("replaced by a newer connection of the same peer, or closed by this node")]
     Replaced,
-    /// The handshake was aborted, because more than `handshakes_max` were running and it was the oldest.
+    /// The handshake was aborted, because more than `max_handshakes` were running and it was the oldest.
     #[error("too many handshakes in progress: the oldest one was closed")]
     CrowdedOut,
     /// The handshake only carried a bootstrap probe, or was put off until this node knows its cluster.

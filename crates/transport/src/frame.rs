@@ -16,10 +16,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::error::FrameError;
 
 /// The oldest version of the wire format that this build speaks.
-pub const WIRE_VERSION_MIN: u16 = 1;
+pub const MIN_WIRE_VERSION: u16 = 1;
 
 /// The newest version of the wire format that this build speaks.
-pub const WIRE_VERSION_MAX: u16 = 1;
+pub const MAX_WIRE_VERSION: u16 = 1;
 
 /// The length of a frame's header in bytes.
 pub const FRAME_HEADER_BYTES: usize = 12;
@@ -78,16 +78,16 @@ impl Frame {
 #[derive(Debug)]
 pub struct FrameReader {
     buffer: BytesMut,
-    body_bytes_max: usize,
+    max_body_bytes: usize,
     read_buffer_bytes: usize,
     /// The size of the first frame in the buffer, in bytes; 0 while its header is not complete.
     wanted_bytes: usize,
 }
 
 impl FrameReader {
-    /// A reader that refuses bodies above `body_bytes_max` and reads up to `read_buffer_bytes` at once.
-    pub fn new(body_bytes_max: usize, read_buffer_bytes: usize) -> FrameReader {
-        FrameReader { buffer: BytesMut::new(), body_bytes_max, read_buffer_bytes, wanted_bytes: 0 }
+    /// A reader that refuses bodies above `max_body_bytes` and reads up to `read_buffer_bytes` at once.
+    pub fn new(max_body_bytes: usize, read_buffer_bytes: usize) -> FrameReader {
+        FrameReader { buffer: BytesMut::new(), max_body_bytes, read_buffer_bytes, wanted_bytes: 0 }
     }
 
     /// Returns the read buffer, with free capacity for the next read from the socket. The caller must only append to it.
@@ -157,7 +157,7 @@ impl FrameReader {
             return Err(FrameError::UnknownFlags { flags: head[5] });
         }
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]);
-        let max = self.body_bytes_max;
+        let max = self.max_body_bytes;
         usize::try_from(length)
             .ok()
             .filter(|length| *length <= max)

@@ -13,23 +13,23 @@
 use std::ops::RangeInclusive;
 
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
-use quorate_raft::types::{ClusterId, GroupId, NUMBER_MAX, NodeId, StartId};
+use quorate_raft::types::{ClusterId, GroupId, MAX_NUMBER, NodeId, StartId};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::endpoint::{Identity, Shown};
 use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode};
-use crate::frame::WIRE_VERSION_MIN;
+use crate::frame::MIN_WIRE_VERSION;
 
 /// The first message of a handshake. The node that opens the connection (the caller) sends its own identity and the id of the node that it wants to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hello {
     /// The oldest version of the wire format that the caller speaks.
-    pub version_min: u16,
+    pub min_version: u16,
     /// The newest version of the wire format that the connecting node supports.
-    pub version_max: u16,
+    pub max_version: u16,
     /// The identity of the caller.
     pub from: Identity,
-    /// Identifies the current run of the calling node, so that the called node can detect an older copy of the caller's data folder.
+    /// Identifies the current run of the calling node, so that the called node can detect an older copy of the caller's data directory.
     pub start: StartId,
     /// The node that the caller wants to reach.
     pub to: NodeId,
@@ -58,7 +58,7 @@ pub struct Welcome {
     pub version: u16,
     /// The id of the node that accepts the connection.
     pub node: NodeId,
-    /// The incarnation (the id of the data folder) and the `StartId` of the node that accepts the connection.
+    /// The incarnation (the id of the data directory) and the `StartId` of the node that accepts the connection.
     pub shown: Shown,
 }
 
@@ -77,8 +77,8 @@ impl Hello {
     /// Encodes the message.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(HELLO_BYTES);
-        body.extend_from_slice(&self.version_min.to_le_bytes());
-        body.extend_from_slice(&self.version_max.to_le_bytes());
+        body.extend_from_slice(&self.min_version.to_le_bytes());
+        body.extend_from_slice(&self.max_version.to_le_bytes());
         body.extend_from_slice(&self.from.cluster.0);
         body.extend_from_slice(&self.from.group.0.to_le_bytes());
         body.extend_from_slice(&self.from.node.get().to_le_bytes());
@@ -116,8 +116,8 @@ impl Hello {
         }
         let mut fields = HandshakeFields { rest: body };
         let hello = Hello {
-            version_min: fields.u16()?,
-            version_max: fields.u16()?,
+            min_version: fields.u16()?,
+            max_version: fields.u16()?,
             from: Identity {
                 cluster: ClusterId(fields.array()?),
                 group: GroupId(u32::from_le_bytes(fields.array()?)),
@@ -140,26 +140,26 @@ impl Hello {
             _ => {}
         })?;
         let probe = probe.transpose()?;
-        if hello.version_min > hello.version_max {
+        if hello.min_version > hello.max_version {
             return Err(HandshakeError::Malformed { what: "the oldest version is above the newest" });
         }
         Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, behind, probe, ..hello })
     }
 
     /// Checks the versions, cluster, group and node ids of a connecting peer. `local` is this node, which supports no
-    /// version above `version_max`. Returns the version for the connection.
+    /// version above `max_version`. Returns the version for the connection.
     ///
     /// # Errors
     /// The reason why the peer is refused. It is sent to the peer.
-    pub fn judge(&self, local: &Identity, version_max: u16) -> Result<u16, Refusal> {
+    pub fn judge(&self, local: &Identity, max_version: u16) -> Result<u16, Refusal> {
         let caller = self.from.node;
         let node = local.node;
-        let theirs = self.version_min..=self.version_max;
-        let Some(version) = newest_common_version(&theirs, &(WIRE_VERSION_MIN..=version_max)) else {
+        let theirs = self.min_version..=self.max_version;
+        let Some(version) = newest_common_version(&theirs, &(MIN_WIRE_VERSION..=max_version)) else {
             let text = format!(
-                "{node} speaks versions {WIRE_VERSION_MIN} to {version_max} of the wire format, {caller} speaks {} to {}: \
+                "{node} speaks versions {MIN_WIRE_VERSION} to {max_version} of the wire format, {caller} speaks {} to {}: \
                  upgrade the older of the two nodes",
-                self.version_min, self.version_max
+                self.min_version, self.max_version
             );
             return Err(Refusal { code: RefusalCode::NoCommonVersion, text, known_start: None });
         };
@@ -190,7 +190,7 @@ impl Hello {
 }
 
 impl Answer {
-    /// Encodes the answer. The text of a refusal is truncated to `REFUSAL_TEXT_BYTES_MAX`.
+    /// Encodes the answer. The text of a refusal is truncated to `MAX_REFUSAL_TEXT_BYTES`.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Answer::Welcome(welcome) => {
@@ -206,12 +206,12 @@ impl Answer {
             }
             Answer::Probed(reply) => seal(KIND_PROBED, &encode_reply(reply)),
             Answer::Refused(refusal) => {
-                let mut end = refusal.text.len().min(REFUSAL_TEXT_BYTES_MAX);
+                let mut end = refusal.text.len().min(MAX_REFUSAL_TEXT_BYTES);
                 while !refusal.text.is_char_boundary(end) {
                     end -= 1;
                 }
                 let text = &refusal.text[..end];
-                let length = u16::try_from(text.len()).expect("REFUSAL_TEXT_BYTES_MAX fits 16 bits");
+                let length = u16::try_from(text.len()).expect("MAX_REFUSAL_TEXT_BYTES fits 16 bits");
                 let mut body = Vec::with_capacity(3 + text.len());
                 body.push(refusal.code.number());
                 body.extend_from_slice(&length.to_le_bytes());
@@ -308,7 +308,7 @@ pub(crate) async fn read_message<T>(
     decode: fn(&[u8]) -> Result<T, HandshakeError>,
 ) -> Result<T, LinkError> {
     const DOING: &str = "reading the handshake";
-    let mut buffer = [0u8; HEADER_BYTES + BODY_BYTES_MAX];
+    let mut buffer = [0u8; HEADER_BYTES + MAX_BODY_BYTES];
     let mut filled = 0;
     loop {
         match decode(&buffer[..filled]) {
@@ -370,8 +370,8 @@ fn open(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
         return Err(HandshakeError::Incomplete);
     };
     let length = usize::from(u16::from_le_bytes([head[10], head[11]]));
-    if length > BODY_BYTES_MAX {
-        return Err(HandshakeError::TooLarge { len_bytes: length, max_bytes: BODY_BYTES_MAX });
+    if length > MAX_BODY_BYTES {
+        return Err(HandshakeError::TooLarge { len_bytes: length, max_bytes: MAX_BODY_BYTES });
     }
     let body = &bytes[HEADER_BYTES..];
     if body.len() < length {
@@ -419,7 +419,7 @@ impl<'a> HandshakeFields<'a> {
     fn start(&mut self) -> Result<StartId, HandshakeError> {
         let [number, value] = [self.array()?, self.array()?].map(u64::from_le_bytes);
         let start = StartId { number, value };
-        let is_sound = number <= NUMBER_MAX;
+        let is_sound = number <= MAX_NUMBER;
         is_sound
             .then_some(start)
             .ok_or(HandshakeError::Malformed { what: "the number of a start is too large" })
@@ -500,8 +500,8 @@ const TAG_BEHIND: u16 = 2;
 const TAG_PROBE: u16 = 3;
 const MAGIC: &[u8; 8] = b"QUORPEER";
 const HEADER_BYTES: usize = 16;
-const BODY_BYTES_MAX: usize = 1024;
-const REFUSAL_TEXT_BYTES_MAX: usize = 900;
+const MAX_BODY_BYTES: usize = 1024;
+const MAX_REFUSAL_TEXT_BYTES: usize = 900;
 const HELLO_BYTES: usize = 72;
 const WELCOME_BYTES: usize = 42;
 const KIND_HELLO: u8 = 1;

@@ -30,7 +30,7 @@ pub use bootstrap::SharedBootstrap;
 pub use config::TransportConfig;
 pub use endpoint::{Endpoint, Identity, Opener, PeerFault, Shown};
 pub use error::{FrameError, HandshakeError, LinkError, Refusal, RefusalCode, SendError};
-pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, WIRE_VERSION_MAX, WIRE_VERSION_MIN};
+pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 pub use handshake::{Answer, Hello, Lane, Welcome};
 pub use listener::{Inbound, InboundStatus, Listener, ListenerHandle, Room};
 pub use peer::{Link, LinkEvent, LinkStatus};

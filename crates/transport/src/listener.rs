@@ -28,14 +28,14 @@ use crate::task::{self, Task};
 pub struct Inbound {
     /// The peer, as its handshake named it.
     pub from: NodeId,
-    /// At least one and at most `inbound_batch_len_max` frames.
+    /// At least one and at most `max_inbound_batch_len` frames.
     pub frames: Vec<Frame>,
     /// The bytes that the frames reserve in the inbox's memory budget. Keep this value with the frames, and drop it
     /// when they are taken from the inbox.
     pub room: Room,
 }
 
-/// A reservation of bytes against `inbound_bytes_max` and `inbound_bytes_total_max`. Dropping it releases the bytes.
+/// A reservation of bytes against `max_inbound_bytes` and `max_inbound_bytes_total`. Dropping it releases the bytes.
 #[derive(Debug)]
 pub struct Room(#[expect(dead_code, reason = "dropping it is its use")] [OwnedSemaphorePermit; 2]);
 
@@ -109,8 +109,8 @@ impl Listener {
     ) -> ListenerHandle {
         let node = endpoint.identity.node;
         let budgets = InboundBudgets {
-            all: Arc::new(Semaphore::new(endpoint.config.inbound_bytes_total_max)),
-            strangers: Arc::new(Semaphore::new(endpoint.config.inbound_bytes_max)),
+            all: Arc::new(Semaphore::new(endpoint.config.max_inbound_bytes_total)),
+            strangers: Arc::new(Semaphore::new(endpoint.config.max_inbound_bytes)),
         };
         let shared = Arc::new(ListenerState {
             endpoint,
@@ -197,7 +197,7 @@ struct Accepted {
 struct Connections {
     /// The accepted connections: at most one for each combination of peer and lane (messages or bulk transfers).
     connections: BTreeMap<(NodeId, Lane), Accepted>,
-    /// The running handshakes by number, each with a token that ends it. Invariant: at most `handshakes_max`.
+    /// The running handshakes by number, each with a token that ends it. Invariant: at most `max_handshakes`.
     handshakes: BTreeMap<u64, CancellationToken>,
     /// A counter that numbers the incoming connections. It holds the last number that was assigned.
     newest: u64,
@@ -224,10 +224,10 @@ impl Connections {
         true
     }
 
-    /// Closes the oldest connection that matches `counted`, if more than `len_max` connections match.
-    fn end_oldest(&mut self, len_max: usize, counted: impl Fn(&Accepted) -> bool) {
+    /// Closes the oldest connection that matches `counted`, if more than `max_len` connections match.
+    fn end_oldest(&mut self, max_len: usize, counted: impl Fn(&Accepted) -> bool) {
         let all = || self.connections.iter().filter(|(_, connection)| counted(connection));
-        if all().count() > len_max
+        if all().count() > max_len
             && let Some(place) =
                 all().min_by_key(|(_, connection)| connection.number).map(|(place, _)| *place)
         {
@@ -259,7 +259,7 @@ struct Door<M, D> {
     decode: D,
 }
 
-/// Accepts connections and starts a task for each. If more than `handshakes_max` handshakes are running, the oldest is aborted. A real peer finishes
+/// Accepts connections and starts a task for each. If more than `max_handshakes` handshakes are running, the oldest is aborted. A real peer finishes
 /// its handshake in milliseconds, so connections that send nothing cannot lock it out.
 async fn accept<M, D>(socket: TcpListener, door: Arc<Door<M, D>>, tasks: TaskTracker)
 where
@@ -269,7 +269,7 @@ where
     let shared = door.shared.clone();
     // An aborted connection keeps its socket until its task runs. Without this bound, a burst of connections could take the log's file descriptors.
     let config = &shared.endpoint.config;
-    let sockets = Arc::new(Semaphore::new(config.handshakes_max + config.connections_max + 1));
+    let sockets = Arc::new(Semaphore::new(config.max_handshakes + config.max_connections + 1));
     let work = async {
         while let Ok(permit) = Arc::clone(&sockets).acquire_owned().await {
             match socket.accept().await {
@@ -372,10 +372,10 @@ where
     /// Reads frames and passes them on until the connection ends.
     async fn receive(&self, peer: NodeId, is_member: bool, stream: &mut Stream) -> LinkError {
         let config = &self.shared.endpoint.config;
-        let mut reader = FrameReader::new(config.frame_body_bytes_max, config.read_buffer_bytes);
+        let mut reader = FrameReader::new(config.max_frame_body_bytes, config.read_buffer_bytes);
         let strangers = &self.shared.budgets.strangers;
         let budget = if is_member {
-            Arc::new(Semaphore::new(config.inbound_bytes_max))
+            Arc::new(Semaphore::new(config.max_inbound_bytes))
         } else {
             Arc::clone(strangers)
         };
@@ -410,12 +410,12 @@ where
         let config = &self.shared.endpoint.config;
         loop {
             let mut frames = Vec::new();
-            let end = take_frames(reader, &mut frames, config.inbound_batch_len_max);
+            let end = take_frames(reader, &mut frames, config.max_inbound_batch_len);
             if !frames.is_empty() {
                 self.shared.counts.frames_received.fetch_add(frames.len() as u64, Ordering::Relaxed);
                 // A batch of frames may be larger than the connection's whole byte budget. Cap the reservation, or it would wait forever.
-                let bytes = inbox_bytes(&frames).min(config.inbound_bytes_max);
-                let bytes = u32::try_from(bytes).expect("the bound on inbound_bytes_max fits 32 bits");
+                let bytes = inbox_bytes(&frames).min(config.max_inbound_bytes);
+                let bytes = u32::try_from(bytes).expect("the bound on max_inbound_bytes fits 32 bits");
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
                 let shared = Arc::clone(&self.shared.budgets.all).acquire_many_owned(bytes).await;
                 let room = Room([own, shared].map(|room| room.expect("nobody closes a budget")));
@@ -435,13 +435,13 @@ fn inbox_bytes(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| frame.wire_len_bytes() + MESSAGE_BYTES).sum()
 }
 
-/// Moves complete frames from `reader` to `frames`, up to `len_max`. Returns true if it stopped because `reader` has no further complete frame.
+/// Moves complete frames from `reader` to `frames`, up to `max_len`. Returns true if it stopped because `reader` has no further complete frame.
 fn take_frames(
     reader: &mut FrameReader,
     frames: &mut Vec<Frame>,
-    len_max: usize,
+    max_len: usize,
 ) -> Result<bool, FrameError> {
-    while frames.len() < len_max {
+    while frames.len() < max_len {
         match reader.next_frame()? {
             Some(frame) => frames.push(frame),
             None => return Ok(true),
@@ -493,7 +493,7 @@ impl ListenerState {
     /// Accepts or refuses the handshake of a connecting node. The `String` in the error holds details for this node's diagnostic log.
     async fn judge(&self, hello: &Hello) -> Result<Answer, (Refusal, String)> {
         let identity = self.endpoint.identity_for(hello.from.node);
-        let version = hello.judge(&identity, self.endpoint.config.wire_version_max);
+        let version = hello.judge(&identity, self.endpoint.config.max_wire_version);
         let version = version.map_err(|refusal| {
             let detail = format!("this cluster is {}, the caller's {}", identity.cluster, hello.from.cluster);
             (refusal, detail)
@@ -521,7 +521,7 @@ impl ListenerState {
         state.newest += 1;
         let (number, crowded_out) = (state.newest, CancellationToken::new());
         state.handshakes.insert(number, crowded_out.clone());
-        if state.handshakes.len() > self.endpoint.config.handshakes_max
+        if state.handshakes.len() > self.endpoint.config.max_handshakes
             && let Some((_, oldest)) = state.handshakes.pop_first()
         {
             oldest.cancel();
@@ -555,8 +555,8 @@ impl ListenerState {
             older.end.cancel();
         }
         let config = &self.endpoint.config;
-        state.end_oldest(config.strangers_max, |connection| !connection.is_member);
-        state.end_oldest(config.connections_max, |_| true);
+        state.end_oldest(config.max_strangers, |connection| !connection.is_member);
+        state.end_oldest(config.max_connections, |_| true);
         Ok(older.map(|older| older.ended))
     }
 

@@ -22,7 +22,7 @@ use tokio_util::task::TaskTracker;
 use crate::backoff::ReconnectPauses;
 use crate::endpoint::{Endpoint, Opener, certificate_ends, check_certificate, check_peer};
 use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode, SendError};
-use crate::frame::{Frame, WIRE_VERSION_MIN};
+use crate::frame::{Frame, MIN_WIRE_VERSION};
 use crate::handshake::{Answer, Hello, Lane, Welcome, read_message};
 use crate::refusals::Refusals;
 use crate::socket;
@@ -40,7 +40,7 @@ pub enum LinkEvent {
         /// The start number that this node sent in the handshake and that the peer accepted.
         start: u64,
     },
-    /// The peer has refused the connection, because it has seen a more recent start of this node. This node's data folder may be an older copy.
+    /// The peer has refused the connection, because it has seen a more recent start of this node. This node's data directory may be an older copy.
     OlderStart {
         /// The peer that refused the connection.
         peer: NodeId,
@@ -114,13 +114,13 @@ impl Link {
         stop: CancellationToken,
     ) -> Link {
         let config = &endpoint.config;
-        let (queue, waiting) = mpsc::channel(config.peer_queue_len_max);
+        let (queue, waiting) = mpsc::channel(config.max_peer_queue_len);
         let shared = Arc::new(LinkState {
             peer,
             lane,
             address,
-            body_bytes_max: config.frame_body_bytes_max,
-            queue_bytes_max: config.peer_queue_bytes_max,
+            max_body_bytes: config.max_frame_body_bytes,
+            max_queue_bytes: config.max_peer_queue_bytes,
             connected: AtomicBool::new(false),
             queue_bytes: AtomicUsize::new(0),
             frames_sent: AtomicU64::new(0),
@@ -134,7 +134,7 @@ impl Link {
         });
         // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
         let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
-        let backoff = ReconnectPauses::new(config.backoff_first_ms, config.backoff_max_ms, seed);
+        let backoff = ReconnectPauses::new(config.backoff_first_ms, config.max_backoff_ms, seed);
         let node = endpoint.identity.node;
         let worker =
             Worker { endpoint, shared: shared.clone(), waiting, stop, backoff, out: BytesMut::new() };
@@ -181,7 +181,7 @@ impl Link {
 
     fn enqueue(&self, frame: Frame) -> Result<(), SendError> {
         let shared = &self.shared;
-        if frame.body.len() > shared.body_bytes_max {
+        if frame.body.len() > shared.max_body_bytes {
             return Err(SendError::TooLarge);
         }
         if !shared.connected.load(Ordering::Acquire) {
@@ -189,7 +189,7 @@ impl Link {
         }
         let bytes = frame.wire_len_bytes();
         let before = shared.queue_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > shared.queue_bytes_max {
+        if before + bytes > shared.max_queue_bytes {
             shared.queue_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(SendError::Full);
         }
@@ -209,8 +209,8 @@ struct LinkState {
     peer: NodeId,
     lane: Lane,
     address: String,
-    body_bytes_max: usize,
-    queue_bytes_max: usize,
+    max_body_bytes: usize,
+    max_queue_bytes: usize,
     connected: AtomicBool,
     /// The bytes of the frames that are queued or being written.
     queue_bytes: AtomicUsize,
@@ -290,7 +290,7 @@ impl Worker {
     async fn pause(&mut self) {
         let wait = self.backoff.next_wait();
         // Part of the pause is always kept, or two nodes that drop each other's connections would wake each other without end.
-        let kept = wait.min(PAUSE_MIN);
+        let kept = wait.min(MIN_PAUSE);
         if !kept.is_zero() {
             tokio::time::sleep(kept).await;
         }
@@ -375,7 +375,7 @@ impl Worker {
             .await
             .map_err(|source| LinkError::Io { doing: LOOKING, source })?;
         let mut last = LinkError::Io { doing: LOOKING, source: io::ErrorKind::NotFound.into() };
-        for address in addresses.take(ADDRESSES_MAX) {
+        for address in addresses.take(MAX_ADDRESSES) {
             match timeout(config.connect_timeout(), TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(source)) => last = LinkError::Io { doing: DOING, source },
@@ -394,8 +394,8 @@ impl Worker {
             return Err(LinkError::Bootstrapping(NO_CLUSTER));
         }
         let hello = Hello {
-            version_min: WIRE_VERSION_MIN,
-            version_max: self.endpoint.config.wire_version_max,
+            min_version: MIN_WIRE_VERSION,
+            max_version: self.endpoint.config.max_wire_version,
             from,
             start,
             to: peer,
@@ -429,7 +429,7 @@ impl Worker {
                 return Err(HandshakeError::Malformed { what: "the answer does not fit the request" }.into());
             }
         };
-        if !(hello.version_min..=hello.version_max).contains(&welcome.version) {
+        if !(hello.min_version..=hello.max_version).contains(&welcome.version) {
             return Err(HandshakeError::Malformed {
                 what: "the answer names a version that was not offered",
             }
@@ -455,7 +455,7 @@ impl Worker {
         let mut frames = Vec::new();
         loop {
             tokio::select! {
-                _count = self.waiting.recv_many(&mut frames, FRAMES_PER_WAKE_UP_MAX) => {
+                _count = self.waiting.recv_many(&mut frames, MAX_FRAMES_PER_WAKE_UP) => {
                     if frames.is_empty() {
                         // The `Link` was dropped, so no more frames will be queued.
                         return LinkError::Stopping;
@@ -484,7 +484,7 @@ impl Worker {
         self.out.clear();
         for frame in frames {
             frame.encode_header(&mut self.out);
-            if self.out.len() + frame.body.len() < self.endpoint.config.write_batch_bytes_max {
+            if self.out.len() + frame.body.len() < self.endpoint.config.max_write_batch_bytes {
                 self.out.extend_from_slice(&frame.body);
             } else {
                 self.write_out(&frame.body, write).await?;
@@ -574,7 +574,7 @@ async fn write_all(
 }
 
 /// The part of a pause between connection attempts that [`Link::reconnect_now`] does not cut.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
+const MIN_PAUSE: Duration = Duration::from_millis(10);
 
 /// The state of a link whose peer is up while the bootstrap is not complete.
 const NO_CLUSTER: &str = "the peer is up; waiting for the bootstrap of the cluster";
@@ -583,10 +583,10 @@ const NO_CLUSTER: &str = "the peer is up; waiting for the bootstrap of the clust
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(50);
 
 /// The maximum number of IP addresses to try when connecting to a peer's host name.
-const ADDRESSES_MAX: usize = 8;
+const MAX_ADDRESSES: usize = 8;
 
 /// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of the queue.
-const FRAMES_PER_WAKE_UP_MAX: usize = 1_024;
+const MAX_FRAMES_PER_WAKE_UP: usize = 1_024;
 
 #[cfg(test)]
 mod tests {

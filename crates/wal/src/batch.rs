@@ -94,7 +94,7 @@ impl Footer {
         let zero_sectors = body.get_u32_le();
         let runs_len = body.get_u32_le() as usize;
         let hard_state = take_hard_state(&mut body)?;
-        if runs_len > RUNS_MAX {
+        if runs_len > MAX_RUNS {
             return None;
         }
         let runs = (0..runs_len)
@@ -135,7 +135,7 @@ impl Encoder {
             group,
             out: BytesMut::new(),
             entry_offsets: Vec::new(),
-            runs: Vec::with_capacity(RUNS_MAX),
+            runs: Vec::with_capacity(MAX_RUNS),
             seed,
             base: 0,
             durable: nowhere,
@@ -187,7 +187,7 @@ impl Encoder {
                 run.len += 1;
             }
             Some(_) | None => {
-                if self.runs.len() == RUNS_MAX {
+                if self.runs.len() == MAX_RUNS {
                     self.close_batch();
                     self.open_batch();
                 }
@@ -283,7 +283,7 @@ impl Encoder {
                 batch.put(out);
                 out.put_u64_le(start_offset);
                 out.put_u32_le(zero_sectors);
-                out.put_u32_le(u32::try_from(runs.len()).expect("runs are at most RUNS_MAX"));
+                out.put_u32_le(u32::try_from(runs.len()).expect("runs are at most MAX_RUNS"));
                 put_hard_state(out, hard_state);
                 for run in runs {
                     out.put_u64_le(run.first.term.0);
@@ -326,7 +326,7 @@ pub(crate) fn zero_sectors(bytes: &[u8]) -> u32 {
 /// The length in bytes of the fields that appear in both the first record and the footer of a batch.
 pub(crate) const BATCH_HEAD_LEN: usize = 32;
 /// How many runs (ranges of consecutive entries of one term) fit into the sector of a footer.
-pub(crate) const RUNS_MAX: usize = (SECTOR - HEAD_LEN - BATCH_HEAD_LEN - 16 - HARD_STATE_LEN) / 24;
+pub(crate) const MAX_RUNS: usize = (SECTOR - HEAD_LEN - BATCH_HEAD_LEN - 16 - HARD_STATE_LEN) / 24;
 /// Length of term and vote in bytes.
 pub(crate) const HARD_STATE_LEN: usize = 16;
 /// The encoder frees a buffer that grew beyond this size, in bytes.

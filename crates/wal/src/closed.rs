@@ -1,7 +1,7 @@
 //! The file CLOSED: where the log ended at a clean shutdown of its node. The file exists only while the node is
 //! stopped. So the next start notices if the disk lost data meanwhile, even at the end of the log.
 //!
-//! Two copies are kept in two folders. If both are lost, the log is opened as after a crash.
+//! Two copies are kept in two directories. If both are lost, the log is opened as after a crash.
 
 use bytes::{Buf, BufMut};
 use quorate_raft::entry::HardState;
@@ -132,18 +132,18 @@ impl Closing {
 
 /// Removes both copies of the file CLOSED durably. Called before the first change of the log.
 pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
-    for (name, folder) in NAMES.into_iter().zip(["", SEGMENT_DIR]) {
+    for (name, directory) in NAMES.into_iter().zip(["", SEGMENT_DIR]) {
         let failed = |error| LogError::io("cannot remove", name, error);
         match disk.remove(name) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
             Ok(()) | Err(_) => {}
         }
-        disk.sync_dir(folder).map_err(failed)?;
+        disk.sync_dir(directory).map_err(failed)?;
     }
     Ok(())
 }
 
-/// The name of the file that records a clean shutdown, in the data folder. A second copy is in the folder of the segments.
+/// The name of the file that records a clean shutdown, in the data directory. A second copy is in the directory of the segments.
 pub(crate) const CLOSED_FILE: &str = "CLOSED";
 const NAMES: [&str; 2] = [CLOSED_FILE, "wal/CLOSED"];
 const CLOSED_MAGIC: [u8; 8] = *b"QRTEEND\n";

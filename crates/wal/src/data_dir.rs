@@ -1,4 +1,4 @@
-//! The data folder of one node, locked while it is in use.
+//! The data directory of one node, locked while it is in use.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use crate::error::LogError;
 use crate::segment::SEGMENT_DIR;
 use crate::snapshot_file::SNAPSHOT_DIR;
 
-/// A data folder, locked against every other process until this value or the [`crate::Log`] that owns it is dropped.
+/// A data directory, locked against every other process until this value or the [`crate::Log`] that owns it is dropped.
 pub struct DataDir<D: Disk> {
     disk: D,
     /// Closing the file releases the lock.
@@ -15,10 +15,10 @@ pub struct DataDir<D: Disk> {
 }
 
 impl<D: Disk> DataDir<D> {
-    /// Locks the folder and creates the folders of the segments and of the snapshots.
+    /// Locks the directory and creates the directories of the segments and of the snapshots.
     ///
     /// # Errors
-    /// [`LogError::InUse`] if another process uses the folder; [`LogError::NotWritable`].
+    /// [`LogError::InUse`] if another process uses the directory; [`LogError::NotWritable`].
     pub fn open(disk: D) -> Result<DataDir<D>, LogError> {
         let lock = disk.lock(LOCK_FILE).map_err(|source| {
             if source.kind() == io::ErrorKind::WouldBlock {
@@ -27,13 +27,13 @@ impl<D: Disk> DataDir<D> {
                 LogError::NotWritable { source }
             }
         })?;
-        let folders = disk.create_dir(SEGMENT_DIR).and_then(|()| disk.create_dir(SNAPSHOT_DIR));
-        let prepared = folders.and_then(|()| disk.sync_dir(""));
+        let directories = disk.create_dir(SEGMENT_DIR).and_then(|()| disk.create_dir(SNAPSHOT_DIR));
+        let prepared = directories.and_then(|()| disk.sync_dir(""));
         prepared.map_err(|source| LogError::NotWritable { source })?;
         Ok(DataDir { disk, _lock: lock })
     }
 
-    /// The disk that holds the folder.
+    /// The disk that holds the directory.
     pub fn disk(&self) -> &D {
         &self.disk
     }

@@ -3,15 +3,15 @@
 
 use std::io;
 
-/// A folder on a disk. Names are plain file names within it, with at most one `/` for a subfolder.
+/// A directory on a disk. Names are plain file names within it, with at most one `/` for a subdirectory.
 ///
 /// The crash model: bytes from `write_at` are durable only after `sync` of the file; a created, renamed or removed
-/// name is durable only after `sync_dir` of its folder.
+/// name is durable only after `sync_dir` of its directory.
 pub trait Disk {
     /// An open file.
     type File;
 
-    /// Creates the folder `name` and its parents, readable by the owner only. No error if it exists.
+    /// Creates the directory `name` and its parents, readable by the owner only. No error if it exists.
     fn create_dir(&self, name: &str) -> io::Result<()>;
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Self::File>;
@@ -30,13 +30,13 @@ pub trait Disk {
     /// Makes the data of the file durable (`fdatasync`). After an error all writes since the last successful sync may
     /// be lost: the caller stops and never retries.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
-    /// Makes the names in the folder `name` durable. The empty name is the top folder.
+    /// Makes the names in the directory `name` durable. The empty name is the top directory.
     fn sync_dir(&self, name: &str) -> io::Result<()>;
     /// Renames the file `from` to `to`. If `to` already exists, it is overwritten.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// The names of the files in folder `name`, sorted.
+    /// The names of the files in directory `name`, sorted.
     fn list(&self, name: &str) -> io::Result<Vec<String>>;
     /// Locks the file `name` until the returned file is closed; an error of kind `WouldBlock` if another process
     /// holds the lock.

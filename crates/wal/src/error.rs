@@ -5,7 +5,7 @@ use std::{fmt, io};
 use quorate_raft::snapshot::LevelTooNew;
 use quorate_raft::types::{ClusterId, NodeId, StartId};
 
-/// Why the log or its folder cannot be used. All variants except [`LogError::Full`] and [`LogError::Compacted`] are
+/// Why the log or its directory cannot be used. All variants except [`LogError::Full`] and [`LogError::Compacted`] are
 /// fatal for the node.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
@@ -14,7 +14,7 @@ pub enum LogError {
     Io {
         /// The failed action, for example "cannot write".
         action: &'static str,
-        /// The file's name within the data folder.
+        /// The file's name within the data directory.
         file: String,
         /// The error of the operating system.
         source: io::Error,
@@ -28,7 +28,7 @@ pub enum LogError {
     /// files are unchanged and the temporary file was removed. The caller may retry when there is space. Space for
     /// hard state is reserved.
     #[error(
-        "the disk is full: no space for {file}{}: free some space on the file system of the data folder",
+        "the disk is full: no space for {file}{}: free some space on the file system of the data directory",
         if *.bytes == 0 { String::new() } else { format!(" ({bytes} bytes)") }
     )]
     Full {
@@ -40,13 +40,13 @@ pub enum LogError {
     /// The entries were compacted after the read was planned. A snapshot covers them.
     #[error("{file} is gone: its entries were compacted")]
     Compacted {
-        /// The file's name within the data folder.
+        /// The file's name within the data directory.
         file: String,
     },
     /// A file is damaged: its bytes differ from the bytes that were written.
     #[error("{file} is damaged at byte {offset}: {what}")]
     Corrupt {
-        /// The file's name within the data folder.
+        /// The file's name within the data directory.
         file: String,
         /// The offset in the file, in bytes.
         offset: u64,
@@ -58,14 +58,14 @@ pub enum LogError {
         "{file} has format version {found}, this program reads up to {max}: use a newer version of the program"
     )]
     NewerFormat {
-        /// The file's name within the data folder.
+        /// The file's name within the data directory.
         file: String,
         /// The format version of the file.
         found: u32,
         /// The newest format version that this binary can read.
         max: u32,
     },
-    /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::level_max`]. Nothing was changed.
+    /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::max_level`]. Nothing was changed.
     #[error("{0}")]
     LevelTooNew(LevelTooNew),
     /// A snapshot is intact, but this binary cannot read the state in it: another release wrote it, or `restore` has a defect.
@@ -76,73 +76,75 @@ pub enum LogError {
         /// The error message of the state machine.
         what: String,
     },
-    /// Another process uses the data folder.
-    #[error("the data folder is in use by another process: one folder belongs to one node")]
+    /// Another process uses the data directory.
+    #[error("the data directory is in use by another process: one directory belongs to one node")]
     InUse,
-    /// The path of the data folder names a file.
+    /// The path of the data directory names a file.
     #[error(
         "the data directory is a file, not a directory: move the file away or name another data directory"
     )]
     NotADirectory,
-    /// The data folder cannot be created or written.
+    /// The data directory cannot be created or written.
     #[error(
-        "the data folder cannot be written: {source}: check its owner, its mode and that it is not mounted read-only"
+        "the data directory cannot be written: {source}: check its owner, its mode and that it is not mounted read-only"
     )]
     NotWritable {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The folder or a file in it belongs to another cluster.
-    #[error("{file} belongs to cluster {found}, not to {wanted}: use the data folder of this cluster")]
+    /// The directory or a file in it belongs to another cluster.
+    #[error("{file} belongs to cluster {found}, not to {wanted}: use the data directory of this cluster")]
     OtherCluster {
-        /// The file's name within the data folder.
+        /// The file's name within the data directory.
         file: String,
         /// The cluster that the file names.
         found: ClusterId,
         /// The cluster id that the caller expected to find in the file.
         wanted: ClusterId,
     },
-    /// The cluster of this folder lost its quorum, and a new cluster was made from the remaining folders.
+    /// The cluster of this directory lost its quorum, and a new cluster was made from the remaining directories.
     #[error(
-        "the cluster of this data folder was given up, and cluster {by} replaces it. A vote from this folder could revive the old \
-             cluster: start this node with an empty data folder and `quorate server --join`"
+        "the cluster of this data directory was given up, and cluster {by} replaces it. A vote from this directory could revive the old \
+             cluster: start this node with an empty data directory and `quorate server --join`"
     )]
     GivenUp {
-        /// The new cluster that has replaced the cluster of this data folder.
+        /// The new cluster that has replaced the cluster of this data directory.
         by: ClusterId,
     },
-    /// The folder belongs to a cluster that was created with another token.
+    /// The directory belongs to a cluster that was created with another token.
     #[error(
-        "the data folder belongs to cluster {found}, which has another cluster token: correct the token, or use another data folder"
+        "the data directory belongs to cluster {found}, which has another cluster token: correct the token, or use another data directory"
     )]
     OtherToken {
-        /// The cluster that the folder belongs to.
+        /// The cluster that the directory belongs to.
         found: ClusterId,
     },
-    /// The state in this folder was found to differ from the state of a quorum.
+    /// The state in this directory was found to differ from the state of a quorum.
     #[error(
-        "the state in this data folder has diverged from that of the other nodes. Remove the cause, then start the node with an empty data \
-             folder: it gets its data from the others"
+        "the state in this data directory has diverged from that of the other nodes. Remove the cause, then start the node with an empty data \
+             directory: it gets its data from the others"
     )]
     Diverged,
-    /// A peer runs on a data folder that a later incarnation has replaced.
-    #[error("node {node} runs on a data folder that was replaced")]
+    /// A peer runs on a data directory that a later incarnation has replaced.
+    #[error("node {node} runs on a data directory that was replaced")]
     RetiredIncarnation {
         /// The peer.
         node: NodeId,
     },
-    /// The folder belongs to another node of the cluster.
+    /// The directory belongs to another node of the cluster.
     #[error(
-        "the data folder belongs to node {found}, not to {wanted}: correct the node id, or use the data folder of this node"
+        "the data directory belongs to node {found}, not to {wanted}: correct the node id, or use the data directory of this node"
     )]
     OtherNode {
-        /// The node id that is stored in the data folder.
+        /// The node id that is stored in the data directory.
         found: NodeId,
-        /// The id of the node that tried to open the data folder.
+        /// The id of the node that tried to open the data directory.
         wanted: NodeId,
     },
-    /// The incarnation of a peer differs from the recorded one: the peer runs on a different data folder.
-    #[error("node {node} has a different data folder (incarnation {shown:032x}) than before ({known:032x})")]
+    /// The incarnation of a peer differs from the recorded one: the peer runs on a different data directory.
+    #[error(
+        "node {node} has a different data directory (incarnation {shown:032x}) than before ({known:032x})"
+    )]
     OtherIncarnation {
         /// The peer whose incarnation has changed.
         node: NodeId,
@@ -151,9 +153,9 @@ pub enum LogError {
         /// The incarnation that the peer sent in its handshake.
         shown: u128,
     },
-    /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy of the peer's data folder is in use.
+    /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy of the peer's data directory is in use.
     #[error(
-        "node {node} shows start {} of its data folder, but start {} is known: the node runs on an older copy of the folder, or another \
+        "node {node} shows start {} of its data directory, but start {} is known: the node runs on an older copy of the directory, or another \
              process runs on a copy",
         shown.number, known.number
     )]

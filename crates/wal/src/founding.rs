@@ -1,8 +1,8 @@
 //! Creates the log of a new cluster, from the log of a cluster that has lost its quorum permanently, or from a backup.
 //!
 //! All checksums include the id of the cluster. So the snapshot and the entries are read, checked and written again,
-//! as if they came from a peer, into an empty folder. The source folder does not change. The file NODE is written
-//! last: if a crash comes earlier, no node starts on the new folder.
+//! as if they came from a peer, into an empty directory. The source directory does not change. The file NODE is written
+//! last: if a crash comes earlier, no node starts on the new directory.
 //!
 //! The new log ends with the founding entry, which holds the new members. Every older membership in the copy is replaced by the
 //! new members too. Otherwise a joining node would refuse the log, because the step from the old members to the new ones is not a
@@ -33,7 +33,7 @@ use crate::snapshot_writer::SnapshotWriter;
 pub struct Founding {
     /// The id of the new cluster, and its first node.
     pub owner: Wanted,
-    /// The random incarnation of the new folder.
+    /// The random incarnation of the new directory.
     pub incarnation: u128,
     /// The initial hard state of the new cluster's first node: the term of `entry`, and a vote for itself.
     pub hard_state: HardState,
@@ -41,15 +41,15 @@ pub struct Founding {
     pub entry: Entry,
     /// The length of a segment, in bytes.
     pub segment_bytes: u64,
-    /// The length of a piece of the snapshot, in bytes.
-    pub piece_bytes: usize,
+    /// The length of a chunk of the snapshot, in bytes.
+    pub chunk_bytes: usize,
 }
 
-/// Creates the log of a new cluster in the empty folder `target`. Copies the whole log `source`, appends the membership entry `founding.entry`, and
+/// Creates the log of a new cluster in the empty directory `target`. Copies the whole log `source`, appends the membership entry `founding.entry`, and
 /// makes the result durable. `stored` must be the value that `Log::open` returned together with `source`.
 ///
 /// # Errors
-/// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is found while copying. After any error the target folder
+/// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is found while copying. After any error the target directory
 /// is unusable.
 ///
 /// # Panics
@@ -69,12 +69,12 @@ pub fn found<S: Disk + Clone, T: Disk + Clone>(
         let cluster = source.options.cluster;
         let options = SnapshotOptions { cluster, ..founding.snapshot_options() };
         let file = SnapshotFile::open(source.disk(), &options, meta.last)?;
-        let file = file.expect("the log was opened with this snapshot, and the folder is locked");
+        let file = file.expect("the log was opened with this snapshot, and the directory is locked");
         new.install(file, meta)?;
     }
     while new.log.last() < source.last() {
         let from = new.log.last().index.next();
-        let plan = source.plan(from, source.last().index, COPY_BYTES_MAX);
+        let plan = source.plan(from, source.last().index, MAX_COPY_BYTES);
         let plan = plan.expect("the log holds all between its snapshot and its end");
         let mut entries = plan.read(source.disk())?;
         for entry in &mut entries {
@@ -88,7 +88,7 @@ pub fn found<S: Disk + Clone, T: Disk + Clone>(
     new.finish()
 }
 
-/// Creates a log from the state in `backup`, in an empty folder, and appends the entry with the new members, durably.
+/// Creates a log from the state in `backup`, in an empty directory, and appends the entry with the new members, durably.
 /// The whole backup is checked.
 ///
 /// # Errors
@@ -110,8 +110,8 @@ pub fn found_from_backup<S: Disk + Clone, T: Disk + Clone>(
 
 impl Founding {
     fn snapshot_options(&self) -> SnapshotOptions {
-        let (cluster, piece_bytes) = (self.owner.cluster, self.piece_bytes);
-        SnapshotOptions { cluster, group: GroupId(0), piece_bytes, level_max: Level::MAX }
+        let (cluster, chunk_bytes) = (self.owner.cluster, self.chunk_bytes);
+        SnapshotOptions { cluster, group: GroupId(0), chunk_bytes, max_level: Level::MAX }
     }
 }
 
@@ -133,7 +133,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         let (log, found) = Log::open(DataDir::open(target.clone())?, options)?;
         assert!(
             found.last == EntryId::ZERO && found.snapshot.is_none(),
-            "the new cluster begins in an empty folder"
+            "the new cluster begins in an empty directory"
         );
         Ok(NewLog { target, founding, log, number: WriteNumber(0) })
     }
@@ -173,7 +173,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         self.write(Content { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
     }
 
-    /// Appends the entry with the new members. Writes the file NODE last, so that no node starts on an incomplete folder.
+    /// Appends the entry with the new members. Writes the file NODE last, so that no node starts on an incomplete directory.
     fn finish(mut self) -> Result<(), LogError> {
         let Founding { owner, incarnation, hard_state, entry, .. } = self.founding;
         let last = self.log.last();
@@ -193,4 +193,4 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
 const EMPTY: Content<'static> =
     Content { number: WriteNumber(0), hard_state: None, install: None, repaired: &[], entries: &[] };
 /// The size of the buffer while the log is copied, in bytes.
-const COPY_BYTES_MAX: usize = 4 << 20;
+const MAX_COPY_BYTES: usize = 4 << 20;

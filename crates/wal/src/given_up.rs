@@ -1,5 +1,5 @@
-//! The file GIVEN-UP: the cluster of this folder lost its quorum, and a new cluster was made from the remaining
-//! folders. No node starts on this folder any more, because its vote could revive the old cluster beside the new one.
+//! The file GIVEN-UP: the cluster of this directory lost its quorum, and a new cluster was made from the remaining
+//! directories. No node starts on this directory any more, because its vote could revive the old cluster beside the new one.
 
 use bytes::{Buf, BufMut};
 use quorate_raft::types::{ClusterId, NodeId};
@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::small_file;
 
-/// The content of the file GIVEN-UP: the new cluster that replaces the cluster of this data folder.
+/// The content of the file GIVEN-UP: the new cluster that replaces the cluster of this data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GivenUp {
     /// The id of the cluster that replaces the old cluster after the loss of its quorum.
@@ -39,7 +39,7 @@ impl GivenUp {
         Ok(Some(GivenUp { cluster, founder, token }))
     }
 
-    /// Writes the file GIVEN-UP durably. From then on, every node refuses to start with this data folder.
+    /// Writes the file GIVEN-UP durably. From then on, every node refuses to start with this data directory.
     ///
     /// # Errors
     /// [`LogError::Io`].

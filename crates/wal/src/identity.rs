@@ -1,8 +1,8 @@
-//! The identity of a node: the file NODE names the owner of the data folder; the file PEERS holds the number of the
+//! The identity of a node: the file NODE names the owner of the data directory; the file PEERS holds the number of the
 //! node's starts and its known peers.
 //!
-//! Every data folder has a random incarnation, which it gets before it belongs to a cluster. Peers remember it, so that a folder that was replaced
-//! cannot come back. A node that starts from an older copy of its folder has forgotten some votes and entries. So every start has a number and a
+//! Every data directory has a random incarnation, which it gets before it belongs to a cluster. Peers remember it, so that a directory that was replaced
+//! cannot come back. A node that starts from an older copy of its directory has forgotten some votes and entries. So every start has a number and a
 //! random value, which the peers remember too.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut};
 use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::entry::Membership;
-use quorate_raft::types::{ClusterId, NUMBER_MAX, NodeId, StartId};
+use quorate_raft::types::{ClusterId, MAX_NUMBER, NodeId, StartId};
 
 use crate::data_dir::DataDir;
 use crate::disk::Disk;
@@ -21,16 +21,16 @@ use crate::open::LogOptions;
 use crate::segment::SEGMENT_DIR;
 use crate::small_file;
 
-/// The expected owner of a data folder.
+/// The expected owner of a data directory.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Wanted {
-    /// The cluster to which the data folder must belong.
+    /// The cluster to which the data directory must belong.
     pub cluster: ClusterId,
-    /// The node to which the data folder must belong.
+    /// The node to which the data directory must belong.
     pub node: NodeId,
 }
 
-/// The durable identity of one node: cluster, node id, and the random incarnation of this data folder.
+/// The durable identity of one node: cluster, node id, and the random incarnation of this data directory.
 #[derive(Debug)]
 pub struct Identity<D: Disk> {
     disk: D,
@@ -45,9 +45,9 @@ pub struct Identity<D: Disk> {
 /// The content of the file NODE.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeRecord {
-    /// The node that owns the folder.
+    /// The node that owns the directory.
     pub node: NodeId,
-    /// The random id of the folder, which is also the node's secret key.
+    /// The random id of the directory, which is also the node's secret key.
     pub incarnation: u128,
     /// The node's cluster; `None` until it is bootstrapped.
     pub cluster: Option<ClusterRecord>,
@@ -77,10 +77,10 @@ impl NodeRecord {
         Ok(Some(NodeRecord { node, incarnation, cluster: (cluster.id != ClusterId::NIL).then_some(cluster) }))
     }
 
-    /// Reads the file NODE. If the folder is empty, first stores `fresh` (128 random bits) as the incarnation of `node`, without a cluster.
+    /// Reads the file NODE. If the directory is empty, first stores `fresh` (128 random bits) as the incarnation of `node`, without a cluster.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the folder holds data but no identity. [`LogError::Full`], [`LogError::Io`].
+    /// [`LogError::Corrupt`] if the directory holds data but no identity. [`LogError::Full`], [`LogError::Io`].
     pub fn open_or_create<D: Disk>(
         dir: &DataDir<D>,
         node: NodeId,
@@ -91,7 +91,7 @@ impl NodeRecord {
             refuse_without_node(dir.disk())?;
         }
         if let Some(found) = found.filter(|found| found.cluster.is_some() || found.node == node) {
-            // The previous process may have died between the rename and the sync of the folder; `DataDir::open` has synced it since.
+            // The previous process may have died between the rename and the sync of the directory; `DataDir::open` has synced it since.
             return Ok(found);
         }
         let record = NodeRecord { node, incarnation: fresh, cluster: None };
@@ -107,7 +107,7 @@ impl NodeRecord {
     /// # Panics
     /// If the node has a cluster already.
     pub fn bootstrap<D: Disk>(&self, dir: &DataDir<D>, cluster: &ClusterRecord) -> Result<(), LogError> {
-        assert!(self.cluster.is_none(), "a folder belongs to one cluster for ever");
+        assert!(self.cluster.is_none(), "a directory belongs to one cluster for ever");
         name_store(dir.disk(), self.node, cluster, self.incarnation)
     }
 
@@ -126,7 +126,7 @@ impl NodeRecord {
 /// What a peer says about itself in a handshake.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct PeerClaim {
-    /// The incarnation of the peer's data folder.
+    /// The incarnation of the peer's data directory.
     pub incarnation: u128,
     /// The peer's current start.
     pub start: StartId,
@@ -141,7 +141,7 @@ struct Met {
     start: StartId,
     /// Whether a peer may have seen this node's current start number. A restart increases the number only if this flag is set.
     ///
-    /// Peers recognise an old copy of the data folder by its low start number. If every restart increased the number, repeated restarts of an old
+    /// Peers recognise an old copy of the data directory by its low start number. If every restart increased the number, repeated restarts of an old
     /// copy would hide its age.
     shown: bool,
     /// The incarnation and the newest start of each known peer.
@@ -151,11 +151,11 @@ struct Met {
 }
 
 impl<D: Disk + Clone> Identity<D> {
-    /// Reads the identity in the folder, or creates one with the incarnation `fresh` (128 random bits). Also returns
+    /// Reads the identity in the directory, or creates one with the incarnation `fresh` (128 random bits). Also returns
     /// whether it was created. The number of this start is durable before any peer sees it.
     ///
     /// # Errors
-    /// [`LogError::OtherCluster`] and [`LogError::OtherNode`] if the folder has another owner; [`LogError::GivenUp`]; [`LogError::Diverged`];
+    /// [`LogError::OtherCluster`] and [`LogError::OtherNode`] if the directory has another owner; [`LogError::GivenUp`]; [`LogError::Diverged`];
     /// [`LogError::Corrupt`] if one of the two files is damaged.
     pub fn open_or_create(
         dir: &DataDir<D>,
@@ -213,7 +213,7 @@ impl<D: Disk + Clone> Identity<D> {
         LogOptions { behind: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
     }
 
-    /// Durably marks the folder as holding a state that differs from the quorum's. No node starts on it any more.
+    /// Durably marks the directory as holding a state that differs from the quorum's. No node starts on it any more.
     ///
     /// # Errors
     /// [`LogError::Full`], [`LogError::Io`].
@@ -236,7 +236,7 @@ impl<D: Disk + Clone> Identity<D> {
             return Ok(());
         }
         let number = known.saturating_add(1);
-        if number > NUMBER_MAX {
+        if number > MAX_NUMBER {
             return Err(LogError::corrupt(
                 PEERS_FILE,
                 0,
@@ -255,7 +255,7 @@ impl<D: Disk + Clone> Identity<D> {
         Ok(())
     }
 
-    /// The random incarnation of this data folder.
+    /// The random incarnation of this data directory.
     pub fn incarnation(&self) -> u128 {
         self.incarnation
     }
@@ -265,10 +265,10 @@ impl<D: Disk + Clone> Identity<D> {
         self.met.peers.get(&node).map(|(incarnation, _)| *incarnation)
     }
 
-    /// Decides whether to accept a peer, which may have come back with a new data folder. `dialed` is true if this node opened the connection.
+    /// Decides whether to accept a peer, which may have come back with a new data directory. `dialed` is true if this node opened the connection.
     ///
     /// A new incarnation is believed only after this node has found it at the peer's address. It replaces the known one only when it is no longer
-    /// behind: until then it has promised nothing, so the old folder may still come back.
+    /// behind: until then it has promised nothing, so the old directory may still come back.
     ///
     /// # Errors
     /// [`LogError::RetiredIncarnation`] if a later incarnation has replaced this one. Otherwise as [`Identity::remember`].
@@ -291,7 +291,7 @@ impl<D: Disk + Clone> Identity<D> {
         let mut met = Met { shown: true, ..self.met.clone() };
         met.peers.insert(node, (incarnation, start));
         met.retired.push((node, known));
-        met.retired.drain(..met.retired.len().saturating_sub(RETIRED_LEN_MAX));
+        met.retired.drain(..met.retired.len().saturating_sub(MAX_RETIRED_LEN));
         self.update(met)
     }
 
@@ -309,7 +309,7 @@ impl<D: Disk + Clone> Identity<D> {
     ///
     /// # Errors
     /// [`LogError::OtherIncarnation`] if the peer is known with another incarnation, and [`LogError::OlderStart`] if
-    /// a newer start is known: nothing changes. [`LogError::TooManyPeers`] if [`PEERS_LEN_MAX`] are known.
+    /// a newer start is known: nothing changes. [`LogError::TooManyPeers`] if [`MAX_PEERS_LEN`] are known.
     /// [`LogError::Full`], [`LogError::Io`].
     pub fn remember(&mut self, node: NodeId, incarnation: u128, start: StartId) -> Result<(), LogError> {
         let known = self.met.peers.get(&node).copied();
@@ -321,8 +321,8 @@ impl<D: Disk + Clone> Identity<D> {
                 return Err(LogError::OlderStart { node, known, shown: start });
             }
             Some((_, known)) if known == start && self.met.shown => return Ok(()),
-            None if self.met.peers.len() >= PEERS_LEN_MAX => {
-                return Err(LogError::TooManyPeers { max: PEERS_LEN_MAX });
+            None if self.met.peers.len() >= MAX_PEERS_LEN => {
+                return Err(LogError::TooManyPeers { max: MAX_PEERS_LEN });
             }
             Some(_) | None => {}
         }
@@ -363,7 +363,7 @@ fn value_of(fresh: u128) -> u64 {
     fresh as u64
 }
 
-/// Durably records the node and the cluster to which a new data folder belongs. Writes the file `PEERS` (with no peers yet) before the file `NODE`,
+/// Durably records the node and the cluster to which a new data directory belongs. Writes the file `PEERS` (with no peers yet) before the file `NODE`,
 /// so a crash cannot leave `NODE` without `PEERS`.
 pub(crate) fn name_store<D: Disk>(
     disk: &D,
@@ -377,7 +377,7 @@ pub(crate) fn name_store<D: Disk>(
     NodeRecord { node, incarnation, cluster: Some(cluster.clone()) }.write(disk)
 }
 
-/// The owner of a data folder, as the file NODE says; `None` if the folder belongs to no cluster. Takes no lock.
+/// The owner of a data directory, as the file NODE says; `None` if the directory belongs to no cluster. Takes no lock.
 ///
 /// # Errors
 /// If the file is damaged or cannot be read.
@@ -386,7 +386,7 @@ pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Wanted>, LogError> {
     Ok(found.and_then(|found| Some(Wanted { cluster: found.cluster?.id, node: found.node })))
 }
 
-/// Refuses a folder that has a log or known peers but no file NODE. NODE is written before both, so the identity was
+/// Refuses a directory that has a log or known peers but no file NODE. NODE is written before both, so the identity was
 /// lost. The peers would refuse this node if it created a new identity.
 fn refuse_without_node<D: Disk>(disk: &D) -> Result<(), LogError> {
     let names = disk.list("").map_err(|error| LogError::io("cannot list", "the data directory", error))?;
@@ -396,12 +396,12 @@ fn refuse_without_node<D: Disk>(disk: &D) -> Result<(), LogError> {
     let left = left.or_else(|| segments.into_iter().next().map(|name| format!("{SEGMENT_DIR}/{name}")));
     let Some(left) = left else { return Ok(()) };
     let what = format!(
-        "the file is missing, but a log is here ({left}): restore the file, or empty the folder so that the node gets its data from the others"
+        "the file is missing, but a log is here ({left}): restore the file, or empty the directory so that the node gets its data from the others"
     );
     Err(LogError::corrupt(NODE_FILE, 0, what))
 }
 
-/// Whether this node has known peers. A node connects to peers only after its log was opened. So a folder with peers
+/// Whether this node has known peers. A node connects to peers only after its log was opened. So a directory with peers
 /// and without a log belongs to a node that has lost its votes and entries, not to a new node.
 pub(crate) fn has_met_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
     Ok(peers_body(disk)?.is_some_and(|peers| !peers.is_empty()))
@@ -434,7 +434,7 @@ pub(crate) fn refuse_fewer_peers<D: Disk>(disk: &D, known: &[u8]) -> Result<(), 
     Ok(())
 }
 
-/// Encodes the owner of the data folder: cluster id and node id. The bodies of the files NODE and PEERS begin with these bytes.
+/// Encodes the owner of the data directory: cluster id and node id. The bodies of the files NODE and PEERS begin with these bytes.
 fn owner(wanted: Wanted) -> Vec<u8> {
     let mut body = wanted.cluster.0.to_vec();
     body.put_u64_le(wanted.node.get());
@@ -469,7 +469,7 @@ fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
     let shown = body.get_u8() != 0;
     let (mut peers, mut retired) = (BTreeMap::new(), Vec::new());
     for mut peer in body.chunks(PEER_LEN) {
-        if peer.len() < PEER_LEN || peers.len() > PEERS_LEN_MAX {
+        if peer.len() < PEER_LEN || peers.len() > MAX_PEERS_LEN {
             return Err(LogError::corrupt(
                 PEERS_FILE,
                 0,
@@ -487,13 +487,13 @@ fn read_met(mut body: &[u8], wanted: Wanted) -> Result<Met, LogError> {
 /// Decodes a `StartId`; `None` if its number is too high. The caller must ensure that `body` has at least 16 bytes.
 fn take_start(body: &mut &[u8]) -> Option<StartId> {
     let start = StartId { number: body.get_u64_le(), value: body.get_u64_le() };
-    (start.number <= NUMBER_MAX).then_some(start)
+    (start.number <= MAX_NUMBER).then_some(start)
 }
 
 /// How many peers a node can know during its whole life.
-pub const PEERS_LEN_MAX: usize = 4096;
+pub const MAX_PEERS_LEN: usize = 4096;
 /// How many replaced incarnations of peers a node remembers.
-const RETIRED_LEN_MAX: usize = 256;
+const MAX_RETIRED_LEN: usize = 256;
 const DIVERGED_FILE: &str = "DIVERGED";
 const DIVERGED_MAGIC: [u8; 8] = *b"QRTEDIV\n";
 pub(crate) const NODE_FILE: &str = "NODE";

@@ -1,5 +1,5 @@
-//! A snapshot that arrives from a peer in pieces, in a temporary file. Each piece is checked when it arrives. The
-//! pieces survive a restart, and only the missing ones are requested again. The file becomes a snapshot when the log
+//! A snapshot that arrives from a peer in chunks, in a temporary file. Each chunk is checked when it arrives. The
+//! chunks survive a restart, and only the missing ones are requested again. The file becomes a snapshot when the log
 //! installs it.
 
 use std::io;
@@ -18,18 +18,18 @@ pub struct Incoming<D: Disk> {
     file: D::File,
     options: SnapshotOptions,
     header: Header,
-    /// The number of the next snapshot piece to receive. Invariant: all earlier pieces are in the file and were checked.
+    /// The number of the next snapshot chunk to receive. Invariant: all earlier chunks are in the file and were checked.
     next: u64,
     check: u32,
 }
 
 impl<D: Disk + Clone> Incoming<D> {
-    /// Begins to receive a snapshot; `first` is its header. Pieces of the same snapshot from an earlier attempt are
-    /// kept. Pieces of any other snapshot are removed, so that two snapshots are never mixed.
+    /// Begins to receive a snapshot; `first` is its header. Chunks of the same snapshot from an earlier attempt are
+    /// kept. Chunks of any other snapshot are removed, so that two snapshots are never mixed.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::OtherCluster`], [`LogError::NewerFormat`], [`LogError::LevelTooNew`] if
-    /// this node cannot use a snapshot with this header: nothing has changed. [`LogError::Full`]: the pieces of an
+    /// this node cannot use a snapshot with this header: nothing has changed. [`LogError::Full`]: the chunks of an
     /// earlier attempt are kept. [`LogError::Io`].
     pub fn begin(disk: &D, options: SnapshotOptions, first: &Bytes) -> Result<Incoming<D>, LogError> {
         let header = Header::decode(INCOMING_FILE, first, &options)?;
@@ -53,19 +53,19 @@ impl<D: Disk + Clone> Incoming<D> {
         Ok(Incoming { disk: disk.clone(), file, options, header, next: 1, check: 0 })
     }
 
-    /// Resumes a snapshot transfer: keeps the intact pieces at the beginning of the temporary file, and writes them again. The
+    /// Resumes a snapshot transfer: keeps the intact chunks at the beginning of the temporary file, and writes them again. The
     /// rewrite is needed after a failed sync, when the page cache may hold bytes that no later sync would write to the disk.
     fn take_stock(&mut self, first: &Bytes) -> Result<(), LogError> {
         let failed = |error| LogError::of_growing("cannot write", INCOMING_FILE, error);
         self.disk.write_at(&self.file, first, 0).map_err(failed)?;
         while let Some((offset, len)) = self.header.place(self.next) {
-            let piece = read_chunk(&self.disk, &self.file, offset, len)
+            let chunk = read_chunk(&self.disk, &self.file, offset, len)
                 .map_err(|error| LogError::io("cannot read", INCOMING_FILE, error))?;
-            if self.header.check_piece(self.options.cluster, self.next, &piece).is_none() {
+            if self.header.check_chunk(self.options.cluster, self.next, &chunk).is_none() {
                 break;
             }
-            self.disk.write_at(&self.file, &piece, offset).map_err(failed)?;
-            self.check = chain(self.check, &piece);
+            self.disk.write_at(&self.file, &chunk, offset).map_err(failed)?;
+            self.check = chain(self.check, &chunk);
             self.next += 1;
         }
         Ok(())
@@ -76,46 +76,46 @@ impl<D: Disk + Clone> Incoming<D> {
         self.header.name()
     }
 
-    /// The number of the next snapshot piece to receive; equal to [`Incoming::pieces`] if the snapshot is complete.
+    /// The number of the next snapshot chunk to receive; equal to [`Incoming::chunks`] if the snapshot is complete.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// The number of pieces in which the snapshot is sent. The header counts as one piece.
-    pub fn pieces(&self) -> u64 {
-        1 + self.header.pieces()
+    /// The number of chunks in which the snapshot is sent. The header counts as one chunk.
+    pub fn chunks(&self) -> u64 {
+        1 + self.header.chunks()
     }
 
-    /// Stores the next piece of the incoming snapshot. Returns false and changes nothing if `piece` is out of order or damaged.
+    /// Stores the next chunk of the incoming snapshot. Returns false and changes nothing if `chunk` is out of order or damaged.
     ///
     /// # Errors
-    /// [`LogError::Full`]: request the piece again when there is space. [`LogError::Io`].
-    pub fn take(&mut self, number: u64, piece: &Bytes) -> Result<bool, LogError> {
-        let whole = self.header.check_piece(self.options.cluster, number, piece).is_some();
+    /// [`LogError::Full`]: request the chunk again when there is space. [`LogError::Io`].
+    pub fn take(&mut self, number: u64, chunk: &Bytes) -> Result<bool, LogError> {
+        let whole = self.header.check_chunk(self.options.cluster, number, chunk).is_some();
         if number != self.next || !whole {
             return Ok(false);
         }
-        let (offset, _) = self.header.place(number).expect("a piece that was checked has its place");
-        let written = self.disk.write_at(&self.file, piece, offset);
+        let (offset, _) = self.header.place(number).expect("a chunk that was checked has its place");
+        let written = self.disk.write_at(&self.file, chunk, offset);
         written.map_err(|error| LogError::of_growing("cannot write", INCOMING_FILE, error))?;
-        self.check = chain(self.check, piece);
+        self.check = chain(self.check, chunk);
         self.next += 1;
-        assert!(self.next <= self.pieces(), "there are no more pieces than the header says");
+        assert!(self.next <= self.chunks(), "there are no more chunks than the header says");
         Ok(true)
     }
 
     /// Makes the complete snapshot durable in its temporary file. After that the protocol may decide to install it.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the pieces do not match the header: the file was removed. [`LogError::Io`].
+    /// [`LogError::Corrupt`] if the chunks do not match the header: the file was removed. [`LogError::Io`].
     ///
     /// # Panics
-    /// If a piece is missing.
+    /// If a chunk is missing.
     pub fn finish(self) -> Result<SnapshotMeta, LogError> {
-        assert!(self.next == self.pieces(), "a snapshot is finished when all its pieces are there");
+        assert!(self.next == self.chunks(), "a snapshot is finished when all its chunks are there");
         if self.check != self.header.check {
             remove(&self.disk)?;
-            let what = "the pieces of the snapshot do not match its header";
+            let what = "the chunks of the snapshot do not match its header";
             return Err(LogError::corrupt(INCOMING_FILE, 0, what));
         }
         self.disk

@@ -139,9 +139,9 @@ impl LogIndex {
         self.damaged.iter().map(|index| EntryId { term: self.term_at(*index), index: *index })
     }
 
-    /// Returns the extents (contiguous ranges of entries in a file) that hold the entries `from..=through`. Stops after `len_max` extents, or before
+    /// Returns the extents (contiguous ranges of entries in a file) that hold the entries `from..=through`. Stops after `max_len` extents, or before
     /// the first damaged entry. The result is empty if the entry `from` is not in the log or is damaged.
-    pub(crate) fn extents(&self, from: Index, through: Index, len_max: usize) -> Vec<Extent> {
+    pub(crate) fn extents(&self, from: Index, through: Index, max_len: usize) -> Vec<Extent> {
         let hole = self.damaged.range(from..).next();
         let through = hole.map_or(through, |hole| through.min(hole.prev()));
         if from <= self.base.index || from > self.last.index || through < from {
@@ -151,7 +151,7 @@ impl LogIndex {
         self.extents[at..]
             .iter()
             .take_while(|extent| extent.first <= through)
-            .take(len_max)
+            .take(max_len)
             .copied()
             .collect()
     }

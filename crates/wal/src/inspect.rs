@@ -24,7 +24,7 @@ use crate::tail::{self, Proven};
 /// A finding about the log; `Display` gives one line. It never shows a payload, only its length and checksum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The file's name within the data folder.
+    /// The file's name within the data directory.
     pub file: String,
     /// The offset in the file, in bytes.
     pub offset: u64,
@@ -91,7 +91,7 @@ impl fmt::Display for Finding {
 /// finding for each record. The last findings describe the log as a whole, as a start would see it.
 ///
 /// # Errors
-/// [`LogError::Io`] if the folder cannot be read. Damage is a finding, not an error.
+/// [`LogError::Io`] if the directory cannot be read. Damage is a finding, not an error.
 pub fn inspect<D: Disk + Clone>(
     disk: &D,
     records: bool,
@@ -123,7 +123,7 @@ pub fn inspect<D: Disk + Clone>(
     Ok(look.totals)
 }
 
-/// The working state of `inspect` while it checks the files of a data folder for damage.
+/// The working state of `inspect` while it checks the files of a data directory for damage.
 struct Inspection<'a> {
     records: bool,
     on_finding: &'a mut dyn FnMut(&Finding),
@@ -173,7 +173,7 @@ impl Inspection<'_> {
         }
     }
 
-    /// Reports the node and the cluster to which the data folder belongs, and the number of known peers.
+    /// Reports the node and the cluster to which the data directory belongs, and the number of known peers.
     fn identity<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         match self.keep(identity::owner_of(disk))? {
             Some(Some(Wanted { cluster, node })) => {
@@ -247,13 +247,13 @@ impl Inspection<'_> {
         let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
         let (closed, proven) = (self.closed, self.proven);
         let expected =
-            Expected { cluster, group, window_bytes_max: 0, base, closed, proven, damage_kept: true };
+            Expected { cluster, group, max_window_bytes: 0, base, closed, proven, damage_kept: true };
         let Some(examined) = self.keep(examine(disk, expected, segments))? else { return Ok(()) };
         if let Some(closed) = closed {
             self.keep(closed.check(&examined.closing(expected)))?;
         }
         let index = &examined.replay.index;
-        let snapshots = SnapshotOptions { cluster, group, piece_bytes: 1, level_max: Level::MAX };
+        let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
         let meeting = self.keep(Meeting::find(disk, &snapshots, index, true))?.unwrap_or_default();
         for note in examined.replay.notes.iter().chain(&meeting.notes) {
             self.say(&note.file, note.offset, FindingState::Repairable, note.what.clone());
@@ -276,7 +276,7 @@ impl Inspection<'_> {
     /// Reads and checks each snapshot completely. If a snapshot is damaged, the method `whole` decides later whether the node can still start.
     fn snapshots<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
-        let options = SnapshotOptions { cluster, group, piece_bytes: 1, level_max: Level::MAX };
+        let options = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
         for (last, origin) in snapshot_file::list(disk).unwrap_or_default() {
             let name = snapshot_file::file_name(last, origin);
             let found = SnapshotFile::open_as(disk, &options, last, origin);
@@ -293,11 +293,11 @@ impl Inspection<'_> {
                 }
             };
             self.totals.snapshots += 1;
-            let (bytes, pieces) = (found.name().bytes, found.pieces() - 1);
+            let (bytes, chunks) = (found.name().bytes, found.chunks() - 1);
             let level = found.meta().level;
             self.totals.level = self.totals.level.or_higher(level);
             let what = format!(
-                "a snapshot up to entry {last}: {bytes} bytes, its state in {pieces} pieces, feature level {level}"
+                "a snapshot up to entry {last}: {bytes} bytes, its state in {chunks} chunks, feature level {level}"
             );
             self.say(&name, 0, FindingState::Good, what);
         }
@@ -449,6 +449,6 @@ fn show_record(record: &Record, mut body: &[u8]) -> String {
 
 fn show_hard_state(HardState { term, vote, behind }: HardState) -> String {
     let vote = vote.map_or_else(|| "none".to_owned(), |node| node.to_string());
-    let behind = if behind { ", behind: its folder is an older copy" } else { "" };
+    let behind = if behind { ", behind: its directory is an older copy" } else { "" };
     format!("{term}, vote {vote}{behind}")
 }

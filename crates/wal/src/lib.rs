@@ -11,9 +11,9 @@
 //!
 //! The types enforce this order when a node starts:
 //!
-//! 1. [`DataDir::open`] locks the data folder.
-//! 2. [`Identity::open_or_create`] checks which node owns the folder.
-//! 3. [`Log::open`] takes the folder and recovers the log.
+//! 1. [`DataDir::open`] locks the data directory.
+//! 2. [`Identity::open_or_create`] checks which node owns the directory.
+//! 3. [`Log::open`] takes the directory and recovers the log.
 //!
 //! `docs/log-format.md` describes the format, the crash model and each case of recovery.
 //!

@@ -17,9 +17,9 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::index::LogIndex;
 use crate::open::{LogOptions, OpenedLog, open};
-use crate::read::{EXTENTS_MAX, ReadPlan};
+use crate::read::{MAX_EXTENTS, ReadPlan};
 use crate::record::{SECTOR, Seed};
-use crate::segment::{Position, SEGMENT_BYTES_MAX, SegmentHeader, SegmentMark, create, segment_name};
+use crate::segment::{MAX_SEGMENT_BYTES, Position, SegmentHeader, SegmentMark, create, segment_name};
 use crate::spare::{NextFile, Spare};
 
 /// The parts of a [`Write`] that go to the disk: everything except its messages.
@@ -54,7 +54,7 @@ impl<'a> From<&'a Write> for Content<'a> {
 
 /// The write-ahead log of one node.
 pub struct Log<D: Disk> {
-    /// Holds the lock of the data folder as long as the log is open.
+    /// Holds the lock of the data directory as long as the log is open.
     pub(crate) dir: DataDir<D>,
     pub(crate) options: LogOptions,
     /// The last segment, the only one that is written to.
@@ -335,14 +335,14 @@ impl<D: Disk> Log<D> {
         self.index.last()
     }
 
-    /// Plans a read of the entries `from..=through`, up to about `bytes_max` bytes but at least one entry. `None` if `from` is
+    /// Plans a read of the entries `from..=through`, up to about `max_bytes` bytes but at least one entry. `None` if `from` is
     /// damaged or not in the log. Another thread may carry out the plan while this log continues to write.
-    pub fn plan(&self, from: Index, through: Index, bytes_max: usize) -> Option<ReadPlan> {
-        let extents = self.index.extents(from, through, EXTENTS_MAX);
+    pub fn plan(&self, from: Index, through: Index, max_bytes: usize) -> Option<ReadPlan> {
+        let extents = self.index.extents(from, through, MAX_EXTENTS);
         if extents.is_empty() {
             return None;
         }
-        Some(ReadPlan { cluster: self.options.cluster, extents, from, through, bytes_max })
+        Some(ReadPlan { cluster: self.options.cluster, extents, from, through, max_bytes })
     }
 
     /// The number of bytes that this log has written since it was opened.
@@ -408,7 +408,7 @@ impl<D: Disk> Log<D> {
         if needed + reserve_bytes(len) > len {
             len = needed + reserve_bytes(u64::MAX);
         }
-        assert!(len <= SEGMENT_BYTES_MAX as u64, "no segment is longer than recovery reads");
+        assert!(len <= MAX_SEGMENT_BYTES as u64, "no segment is longer than recovery reads");
         let header = SegmentHeader {
             cluster: self.options.cluster,
             group: self.options.group,

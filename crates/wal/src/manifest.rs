@@ -65,7 +65,7 @@ impl Manifest {
     }
 }
 
-/// The name of the manifest file, which records that a log exists in the data folder and where the log begins.
+/// The name of the manifest file, which records that a log exists in the data directory and where the log begins.
 pub(crate) const MANIFEST_FILE: &str = "LOG";
 const MANIFEST_MAGIC: [u8; 8] = *b"QRTEWAL\n";
 const MANIFEST_LEN: usize = 44;

@@ -23,7 +23,7 @@ use crate::read::read_chunk;
 use crate::record::{SECTOR, Seed};
 use crate::recovery::{Examined, Expected, examine, repair};
 use crate::segment::{
-    BESIDE, FIRST_SEGMENT, FOLLOWS_NOTHING, Position, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENT_DIR,
+    BESIDE, FIRST_SEGMENT, FOLLOWS_NOTHING, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES, Position, SEGMENT_DIR,
     SegmentHeader, SegmentMark, create, segment_name, segment_of_name,
 };
 use crate::snapshot_file::{self, SNAPSHOT_DIR, SnapshotOptions};
@@ -42,7 +42,7 @@ pub struct LogOptions {
     pub segment_bytes: u64,
     /// Recovery returns the newest entries for the Raft core to keep in memory. This is the limit for their size, in bytes. The
     /// last entry is always returned, unless it is damaged.
-    pub window_bytes_max: usize,
+    pub max_window_bytes: usize,
     /// The members of a new cluster, written as the first entry of a new log. `None` for a node that joins an
     /// existing cluster. Ignored if the log exists.
     pub bootstrap: Option<Membership>,
@@ -53,7 +53,7 @@ pub struct LogOptions {
     pub opens_damaged: bool,
     /// The highest feature level that this binary understands. A log whose snapshot has a higher level is refused
     /// before anything on the disk changes.
-    pub level_max: Level,
+    pub max_level: Level,
 }
 
 impl LogOptions {
@@ -63,11 +63,11 @@ impl LogOptions {
             cluster,
             group: GroupId(0),
             segment_bytes: 16 << 20,
-            window_bytes_max: 64 << 20,
+            max_window_bytes: 64 << 20,
             bootstrap,
             behind: false,
             opens_damaged: false,
-            level_max: Level::MAX,
+            max_level: Level::MAX,
         }
     }
 }
@@ -91,10 +91,10 @@ pub(crate) fn open<D: Disk + Clone>(
     disk: &D,
     options: &LogOptions,
 ) -> Result<(OpenedLog<D::File>, Stored), LogError> {
-    let in_bounds = (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX as u64).contains(&options.segment_bytes);
+    let in_bounds = (MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES as u64).contains(&options.segment_bytes);
     assert!(in_bounds, "segment_bytes is between 4,096 and 1 GiB");
     assert!(options.segment_bytes.is_multiple_of(SECTOR as u64), "segment_bytes is a multiple of 512");
-    let LogOptions { cluster, group, window_bytes_max, opens_damaged, level_max, .. } = *options;
+    let LogOptions { cluster, group, max_window_bytes, opens_damaged, max_level, .. } = *options;
     let manifest = Manifest::read(disk, cluster, group)?;
     let (closed, flaw) = Closing::read(disk)?.unzip();
     if manifest.is_none() {
@@ -108,7 +108,7 @@ pub(crate) fn open<D: Disk + Clone>(
     let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
     let proven = Proven::read(disk, closed)?;
     let expected =
-        Expected { cluster, group, window_bytes_max, base, closed, proven, damage_kept: opens_damaged };
+        Expected { cluster, group, max_window_bytes, base, closed, proven, damage_kept: opens_damaged };
     let mut examined = examine(disk, expected, &segments)?;
     if manifest.is_none() && (segments.len() > 1 || examined.replay.batches > 1) {
         let what = "the file is missing, but the log is not new";
@@ -117,7 +117,7 @@ pub(crate) fn open<D: Disk + Clone>(
     if let Some(closed) = closed {
         closed.check(&examined.closing(expected))?;
     }
-    let snapshots = SnapshotOptions { cluster, group, piece_bytes: 1, level_max };
+    let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level };
     let mut meeting = Meeting::find(disk, &snapshots, &examined.replay.index, opens_damaged)?;
     if closed.is_some() && meeting.unfinished {
         let what = "the log lacks the last entry of the newest snapshot, but the node was shut down cleanly";
@@ -129,7 +129,7 @@ pub(crate) fn open<D: Disk + Clone>(
     }
     meeting.put_aside(disk)?;
     if meeting.snapshot.is_some() {
-        // Sync the snapshot folder, because its last sync may have failed or been interrupted. The file name of the chosen
+        // Sync the snapshot directory, because its last sync may have failed or been interrupted. The file name of the chosen
         // snapshot must be durable before older snapshots are removed.
         let synced = disk.sync_dir(SNAPSHOT_DIR);
         synced.map_err(|error| LogError::io("cannot sync", SNAPSHOT_DIR, error))?;

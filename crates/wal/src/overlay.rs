@@ -1,4 +1,4 @@
-//! A copy-on-write disk that keeps all changes in memory. It lets normal recovery run on a data folder while the real files stay
+//! A copy-on-write disk that keeps all changes in memory. It lets normal recovery run on a data directory while the real files stay
 //! unchanged. Used to inspect data that must not be modified, and to read a log with a torn tail.
 
 use std::cell::{Cell, RefCell};
@@ -22,8 +22,8 @@ struct Layer<F> {
     /// The files that were opened, created, renamed or removed on this copy-on-write disk, by name. `None` means that the file was removed or renamed
     /// to another name.
     files: BTreeMap<String, Option<Rc<Sheet<F>>>>,
-    /// The folders that were created.
-    folders: BTreeSet<String>,
+    /// The directories that were created.
+    directories: BTreeSet<String>,
 }
 
 /// One file of an `Overlay`: the file on the lower disk, and the pages that were written over it.
@@ -56,7 +56,7 @@ impl<D: Disk + Clone> Clone for Overlay<D> {
 impl<D: Disk> Overlay<D> {
     /// Creates a copy-on-write disk on top of the disk `below`. At first, both disks have the same content.
     pub fn new(below: D) -> Overlay<D> {
-        let layer = Layer { files: BTreeMap::new(), folders: BTreeSet::new() };
+        let layer = Layer { files: BTreeMap::new(), directories: BTreeSet::new() };
         Overlay { below, layer: Rc::new(RefCell::new(layer)) }
     }
 
@@ -108,7 +108,7 @@ impl<D: Disk> Disk for Overlay<D> {
     type File = OverlayFile<D::File>;
 
     fn create_dir(&self, name: &str) -> io::Result<()> {
-        self.layer.borrow_mut().folders.insert(name.to_owned());
+        self.layer.borrow_mut().directories.insert(name.to_owned());
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl<D: Disk> Disk for Overlay<D> {
     fn list(&self, name: &str) -> io::Result<Vec<String>> {
         let layer = self.layer.borrow();
         let below = match self.below.list(name) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && layer.folders.contains(name) => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && layer.directories.contains(name) => {
                 Vec::new()
             }
             below => below?,

@@ -22,7 +22,7 @@ pub struct ReadPlan {
     pub(crate) extents: Vec<Extent>,
     pub(crate) from: Index,
     pub(crate) through: Index,
-    pub(crate) bytes_max: usize,
+    pub(crate) max_bytes: usize,
 }
 
 impl ReadPlan {
@@ -46,7 +46,7 @@ impl ReadPlan {
         Ok(taken.entries)
     }
 
-    /// Reads one range of entries (`extent`) from `segment` into `taken`. Returns false if the size limit `self.bytes_max` is reached.
+    /// Reads one range of entries (`extent`) from `segment` into `taken`. Returns false if the size limit `self.max_bytes` is reached.
     fn read_extent<D: Disk>(
         &self,
         segment: &mut Segment<'_, D>,
@@ -73,7 +73,7 @@ impl ReadPlan {
                     ));
                 }
                 expected = expected.next();
-                if entry.id.index >= self.from && !taken.take(entry, self.bytes_max) {
+                if entry.id.index >= self.from && !taken.take(entry, self.max_bytes) {
                     return Ok(false);
                 }
             }
@@ -117,7 +117,7 @@ impl<'a, D: Disk> Segment<'a, D> {
             len,
             chunk_at: 0,
             chunk: Bytes::new(),
-            chunk_bytes: CHUNK_BYTES_MIN,
+            chunk_bytes: MIN_CHUNK_BYTES,
         })
     }
 
@@ -154,7 +154,7 @@ impl<'a, D: Disk> Segment<'a, D> {
         self.chunk =
             read_chunk(self.disk, &self.file, offset, needed.max(self.chunk_bytes)).map_err(failed)?;
         self.chunk_at = offset;
-        self.chunk_bytes = (self.chunk_bytes * 2).min(CHUNK_BYTES_MAX);
+        self.chunk_bytes = (self.chunk_bytes * 2).min(MAX_CHUNK_BYTES);
         Ok(())
     }
 
@@ -169,10 +169,10 @@ struct Taken {
 }
 
 impl Taken {
-    /// Adds `entry` to the result of the read, or returns false if the result would exceed `bytes_max`. The first entry is always added.
-    fn take(&mut self, entry: Entry, bytes_max: usize) -> bool {
+    /// Adds `entry` to the result of the read, or returns false if the result would exceed `max_bytes`. The first entry is always added.
+    fn take(&mut self, entry: Entry, max_bytes: usize) -> bool {
         self.bytes += entry_bytes(&entry.payload);
-        if self.bytes > bytes_max && !self.entries.is_empty() {
+        if self.bytes > max_bytes && !self.entries.is_empty() {
             return false;
         }
         self.entries.push(entry);
@@ -243,10 +243,10 @@ pub(crate) fn fill<D: Disk>(
 }
 
 /// The size of the first read from a segment, in bytes. It is small because most callers need only one entry.
-const CHUNK_BYTES_MIN: usize = 16 << 10;
+const MIN_CHUNK_BYTES: usize = 16 << 10;
 /// The largest read from a segment in bytes, unless a single record is larger.
-const CHUNK_BYTES_MAX: usize = 64 << 10;
+const MAX_CHUNK_BYTES: usize = 64 << 10;
 /// The largest number of extents (ranges of entries, about 16 KiB each) in a `ReadPlan`.
-pub(crate) const EXTENTS_MAX: usize = 1024;
+pub(crate) const MAX_EXTENTS: usize = 1024;
 /// For size limits, the size of an entry is its payload plus this many bytes.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 64;

@@ -1,4 +1,4 @@
-//! The disk of the operating system: one folder, positional reads and writes, preallocation, fdatasync, flock. All
+//! The disk of the operating system: one directory, positional reads and writes, preallocation, fdatasync, flock. All
 //! calls are safe functions of std and rustix.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
@@ -13,7 +13,7 @@ use rustix::io::{Errno, retry_on_intr};
 use crate::disk::Disk;
 use crate::error::LogError;
 
-/// A folder of the operating system. Clones are cheap and refer to the same folder.
+/// A directory of the operating system. Clones are cheap and refer to the same directory.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     dir: Arc<Path>,
@@ -21,7 +21,7 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Opens the data folder at `path`, or creates it, readable by the owner only.
+    /// Opens the data directory at `path`, or creates it, readable by the owner only.
     ///
     /// # Errors
     /// [`LogError::NotADirectory`] if a file is there, else [`LogError::NotWritable`].
@@ -33,28 +33,28 @@ impl RealDisk {
         let names = names_to_sync(path);
         make_dir(path)
             .and_then(|()| check_dir(path))
-            .and_then(|()| names.iter().try_for_each(|folder| sync_parent(folder)))
+            .and_then(|()| names.iter().try_for_each(|directory| sync_parent(directory)))
             .map_err(|source| LogError::NotWritable { source })?;
         Ok(RealDisk { dir: path.into(), writable: true })
     }
 
-    /// Opens an existing data folder that must not be changed: for the inspection of a stopped node.
+    /// Opens an existing data directory that must not be changed: for the inspection of a stopped node.
     ///
     /// # Errors
-    /// [`LogError::Io`] if there is no such folder.
+    /// [`LogError::Io`] if there is no such directory.
     pub fn read_only(path: impl AsRef<Path>) -> Result<RealDisk, LogError> {
         let path = path.as_ref();
-        check_dir(path).map_err(|error| LogError::io("cannot read", "the data folder", error))?;
+        check_dir(path).map_err(|error| LogError::io("cannot read", "the data directory", error))?;
         Ok(RealDisk { dir: path.into(), writable: false })
     }
 
-    /// Opens the parent folder of the file `path` in read-only mode. Returns the folder and the name of the file.
+    /// Opens the parent directory of the file `path` in read-only mode. Returns the directory and the name of the file.
     ///
     /// # Errors
-    /// [`LogError::Io`] if there is no such folder, or if the name is not UTF-8.
-    pub fn folder_of(path: &Path) -> Result<(RealDisk, String), LogError> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let disk = RealDisk::read_only(folder.unwrap_or(Path::new(".")))?;
+    /// [`LogError::Io`] if there is no such directory, or if the name is not UTF-8.
+    pub fn directory_of(path: &Path) -> Result<(RealDisk, String), LogError> {
+        let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+        let disk = RealDisk::read_only(directory.unwrap_or(Path::new(".")))?;
         match path.file_name().and_then(|name| name.to_str()) {
             Some(name) => Ok((disk, name.to_owned())),
             None => {
@@ -153,7 +153,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// Creates a folder and its parents, readable by the owner only.
+/// Creates a directory and its parents, readable by the owner only.
 fn make_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
@@ -162,16 +162,16 @@ fn check_dir(path: &Path) -> io::Result<()> {
     if std::fs::metadata(path)?.is_dir() { Ok(()) } else { Err(io::ErrorKind::NotADirectory.into()) }
 }
 
-/// The folders whose names must be made durable before the data folder at `path` is used: the folder itself, and its
-/// missing parents. A name is durable only after the parent folder was synced.
+/// The directories whose names must be made durable before the data directory at `path` is used: the directory itself, and its
+/// missing parents. A name is durable only after the parent directory was synced.
 fn names_to_sync(path: &Path) -> Vec<&Path> {
-    let missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
+    let missing = |directory: &&Path| !directory.as_os_str().is_empty() && !directory.exists();
     let above = path.ancestors().skip(1).take_while(missing);
     std::iter::once(path).chain(above).collect()
 }
 
-/// Syncs the parent of the folder `path`, so that the folder survives a crash. Skips the sync if permission to open the parent is
-/// denied: the node then assumes that it did not create the folder itself.
+/// Syncs the parent of the directory `path`, so that the directory survives a crash. Skips the sync if permission to open the parent is
+/// denied: the node then assumes that it did not create the directory itself.
 fn sync_parent(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
     let Some(parent) = path.parent() else { return Ok(()) };
@@ -204,11 +204,11 @@ mod tests {
     use super::names_to_sync;
 
     #[test]
-    fn each_folder_that_is_made_has_its_name_made_durable() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+    fn each_directory_that_is_made_has_its_name_made_durable() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let at = |name: &str| dir.path().join(name);
         assert_eq!(names_to_sync(&at("a/b/c")), [at("a/b/c"), at("a/b"), at("a")]);
-        std::fs::create_dir_all(at("a/b")).expect("a folder");
+        std::fs::create_dir_all(at("a/b")).expect("a directory");
         assert_eq!(names_to_sync(&at("a/b/c")), [at("a/b/c")]);
         assert_eq!(names_to_sync(dir.path()), [dir.path()]);
         assert_eq!(

@@ -18,7 +18,7 @@ use crate::read::{ENTRY_OVERHEAD_BYTES, entry_bytes, entry_of, fill};
 use crate::record::{Head, RecordKind, SECTOR, Seed, is_zero};
 use crate::scan::{Batch, Case, Item, Scanned, SegmentBytes};
 use crate::segment::{
-    FIRST_SEGMENT, Position, SEGMENT_BYTES_MAX, SEGMENT_DIR, SegmentHeader, SegmentMark, segment_name,
+    FIRST_SEGMENT, MAX_SEGMENT_BYTES, Position, SEGMENT_DIR, SegmentHeader, SegmentMark, segment_name,
 };
 use crate::tail::{self, Proven, Suspect};
 
@@ -28,7 +28,7 @@ use crate::tail::{self, Proven, Suspect};
 pub(crate) struct Expected {
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
-    pub(crate) window_bytes_max: usize,
+    pub(crate) max_window_bytes: usize,
     /// The entry before the first one in the log, as the file LOG says.
     pub(crate) base: EntryId,
     /// The end of the log at the last clean shutdown, from the file CLOSED.
@@ -78,7 +78,7 @@ pub(crate) struct Replay {
 
 /// The newest entries that recovery has read, up to a limit in bytes. A damaged entry is stored as `None`.
 struct RecentEntries {
-    bytes_max: usize,
+    max_bytes: usize,
     bytes: usize,
     entries: VecDeque<Option<Entry>>,
 }
@@ -211,7 +211,7 @@ impl Replay {
             batches: 0,
             durable: Position { segment: 0, offset: 0 },
             window: RecentEntries {
-                bytes_max: expected.window_bytes_max,
+                max_bytes: expected.max_window_bytes,
                 bytes: 0,
                 entries: VecDeque::new(),
             },
@@ -472,7 +472,7 @@ impl RecentEntries {
     }
 
     fn shrink(&mut self) {
-        while self.bytes > self.bytes_max && self.entries.len() > 1 {
+        while self.bytes > self.max_bytes && self.entries.len() > 1 {
             let entry = self.entries.pop_front();
             self.bytes -= entry.map_or(0, |entry| slot_bytes(entry.as_ref()));
         }
@@ -497,7 +497,7 @@ fn read_into<'b, D: Disk>(disk: &D, file: &str, buffer: &'b mut Vec<u8>) -> Resu
     let failed = |error| LogError::io("cannot read", file, error);
     let handle = disk.open(file).map_err(failed)?;
     let len = disk.len(&handle).map_err(failed)?;
-    let len = usize::try_from(len).ok().filter(|len| *len <= SEGMENT_BYTES_MAX);
+    let len = usize::try_from(len).ok().filter(|len| *len <= MAX_SEGMENT_BYTES);
     let Some(len) = len else {
         return Err(LogError::corrupt(file, 0, "the file is longer than a segment can be"));
     };

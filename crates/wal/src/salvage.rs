@@ -123,8 +123,8 @@ impl Walk<'_, '_> {
     /// Whether to try to decode a record at offset `place`: the bytes look like a record header, and the search is still within its cost limit.
     fn may_look(&self, place: usize) -> bool {
         let bytes = &self.segment.bytes[place..self.records_end];
-        let looks_max = LOOKS_MAX * (self.segment.bytes.len() + SECTOR);
-        self.looked_bytes < looks_max && record::may_begin(bytes, self.segment.group)
+        let max_looks = MAX_LOOKS * (self.segment.bytes.len() + SECTOR);
+        self.looked_bytes < max_looks && record::may_begin(bytes, self.segment.group)
     }
 
     /// Adds the record at offset `place` to the salvaged batch, if the record is intact and belongs to the batch. Returns the
@@ -181,4 +181,4 @@ fn ids_of(runs: &[Run], head: BatchHead) -> Option<Vec<EntryId>> {
 
 /// Limits the search for intact records in a damaged batch: the number of bytes to checksum, as a multiple of the segment size.
 /// Without a limit, data that looks like many record headers would make the search very slow.
-const LOOKS_MAX: usize = 8;
+const MAX_LOOKS: usize = 8;

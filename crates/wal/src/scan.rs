@@ -242,8 +242,8 @@ impl SegmentBytes<'_> {
     ) -> Result<Walked, (usize, &'static str)> {
         let body = &self.bytes[..records_end];
         // Each record takes at least `HEAD_LEN` bytes. That limits the allocation even if the record count is wrong.
-        let records_max = (head.records_len as usize / HEAD_LEN).min(head.records as usize);
-        let mut records: Vec<Item> = Vec::with_capacity(records_max);
+        let max_records = (head.records_len as usize / HEAD_LEN).min(head.records as usize);
+        let mut records: Vec<Item> = Vec::with_capacity(max_records);
         let mut runs: Vec<Run> = Vec::new();
         let mut place = at;
         while place < records_end {

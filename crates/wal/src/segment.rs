@@ -126,7 +126,7 @@ impl SegmentHeader {
 }
 
 /// Creates a segment, from the spare file if there is one. The header is written and synced under a temporary name, then
-/// the file is renamed, then the folder is synced. So a file with the name of a segment always has a valid header, and a
+/// the file is renamed, then the directory is synced. So a file with the name of a segment always has a valid header, and a
 /// crash in between leaves a temporary file that the next start removes.
 ///
 /// # Errors
@@ -208,10 +208,10 @@ pub(crate) const FIRST_SEGMENT: u64 = 1;
 /// received snapshot.
 pub(crate) const FOLLOWS_NOTHING: u64 = u64::MAX;
 /// The smallest permitted length of a segment, in bytes.
-pub(crate) const SEGMENT_BYTES_MIN: u64 = 4096;
+pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
 /// The longest segment in bytes: recovery holds one segment in memory.
-pub(crate) const SEGMENT_BYTES_MAX: usize = 1 << 30;
-/// The folder of the segments.
+pub(crate) const MAX_SEGMENT_BYTES: usize = 1 << 30;
+/// The directory of the segments.
 pub(crate) const SEGMENT_DIR: &str = "wal";
 /// The file name suffix of a temporary file that is still being written.
 pub(crate) const BESIDE: &str = ".tmp";

@@ -1,4 +1,4 @@
-//! Small files that are replaced as a whole: written under a temporary name, synced, renamed, and the folder synced.
+//! Small files that are replaced as a whole: written under a temporary name, synced, renamed, and the directory synced.
 //! So a crash leaves the old file or the new one, never a part.
 //!
 //! ```text
@@ -25,7 +25,7 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
         Err(error) => return Err(failed(error)),
     };
     let len = disk.len(&file).map_err(failed)?;
-    let len = usize::try_from(len).ok().filter(|len| *len <= SMALL_FILE_BYTES_MAX);
+    let len = usize::try_from(len).ok().filter(|len| *len <= MAX_SMALL_FILE_BYTES);
     let Some(len) = len else { return Err(LogError::corrupt(name, 0, "the file is far too long")) };
     let bytes = crate::read::read_chunk(disk, &file, 0, len).map_err(failed)?;
     let mut fields = &bytes[..];
@@ -51,7 +51,7 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
 /// # Errors
 /// [`LogError::Full`] if the disk has no space: the old file is unchanged. [`LogError::Io`].
 pub(crate) fn replace<D: Disk>(disk: &D, name: &str, magic: [u8; 8], body: &[u8]) -> Result<(), LogError> {
-    assert!(body.len() <= SMALL_FILE_BYTES_MAX - HEAD_LEN, "what is written can be read again");
+    assert!(body.len() <= MAX_SMALL_FILE_BYTES - HEAD_LEN, "what is written can be read again");
     let failed = |error| LogError::io("cannot write", name, error);
     let mut bytes = Vec::with_capacity(HEAD_LEN + body.len());
     bytes.put_slice(&magic);
@@ -75,7 +75,7 @@ pub(crate) fn replace<D: Disk>(disk: &D, name: &str, magic: [u8; 8], body: &[u8]
         return Err(LogError::of_growing("cannot write", name, error));
     }
     disk.rename(&beside, name).map_err(failed)?;
-    disk.sync_dir(name.rsplit_once('/').map_or("", |(folder, _)| folder)).map_err(failed)
+    disk.sync_dir(name.rsplit_once('/').map_or("", |(directory, _)| directory)).map_err(failed)
 }
 
 fn checksum_of(head: &[u8], body: &[u8]) -> u32 {
@@ -84,4 +84,4 @@ fn checksum_of(head: &[u8], body: &[u8]) -> u32 {
 
 const HEAD_LEN: usize = 20;
 /// The size limit in bytes, including the header, for a file that this module reads or writes.
-const SMALL_FILE_BYTES_MAX: usize = 1 << 20;
+const MAX_SMALL_FILE_BYTES: usize = 1 << 20;

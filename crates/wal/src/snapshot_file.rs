@@ -1,20 +1,20 @@
-//! The file format of a snapshot. A header describes the snapshot. The data of the state machine follows, split into pieces of a fixed length, each
-//! with a checksum. Nodes send a snapshot to each other in these same pieces. The sender checks each piece when it reads it, and the receiver checks
+//! The file format of a snapshot. A header describes the snapshot. The data of the state machine follows, split into chunks of a fixed length, each
+//! with a checksum. Nodes send a snapshot to each other in these same chunks. The sender checks each chunk when it reads it, and the receiver checks
 //! it again.
 //!
 //! ```text
 //!  0                    header length (a multiple of 512)
 //!  ├────────────────────┼────────┬─────────┬───────┬────────┬─────────┬───────┬─ ─ ─
-//!  │ header … CRC-32C   │ length │ CRC-32C │ piece │ length │ CRC-32C │ piece │
+//!  │ header … CRC-32C   │ length │ CRC-32C │ chunk │ length │ CRC-32C │ chunk │
 //!  └────────────────────┴────────┴─────────┴───────┴────────┴─────────┴───────┴─ ─ ─
 //!  header fields, with their sizes in bytes:
-//!    magic (8), version (4), group (4), cluster id (16), header length (4), piece length (4),
-//!    length of the state machine's data (8), CRC-32C over the lengths and checksums of all pieces (4),
+//!    magic (8), version (4), group (4), cluster id (16), header length (4), chunk length (4),
+//!    length of the state machine's data (8), CRC-32C over the lengths and checksums of all chunks (4),
 //!    length of the metadata (4), metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
 //! ```
 //!
-//! The checksum of a piece also covers three values that are not stored in the piece: the cluster id, the id of the snapshot's last entry, and the
-//! number of the piece. So the check fails for a piece of another snapshot, or for a piece at a wrong offset.
+//! The checksum of a chunk also covers three values that are not stored in the chunk: the cluster id, the id of the snapshot's last entry, and the
+//! number of the chunk. So the check fails for a chunk of another snapshot, or for a chunk at a wrong offset.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::level::Level;
@@ -34,12 +34,12 @@ pub struct SnapshotOptions {
     pub cluster: ClusterId,
     /// The Raft group; always 0 today.
     pub group: GroupId,
-    /// The length of a piece in the snapshots that this node takes, in bytes: at least 1, at most
-    /// [`PIECE_BYTES_MAX`]. A snapshot from a peer keeps its own length.
-    pub piece_bytes: usize,
+    /// The length of a chunk in the snapshots that this node takes, in bytes: at least 1, at most
+    /// [`MAX_CHUNK_BYTES`]. A snapshot from a peer keeps its own length.
+    pub chunk_bytes: usize,
     /// The highest feature level that this binary understands. A snapshot of a higher level is refused when its header
     /// is read. A caller that does not use the state passes `Level::MAX`.
-    pub level_max: Level,
+    pub max_level: Level,
 }
 
 /// The origin of a snapshot.
@@ -56,7 +56,7 @@ pub(crate) enum Origin {
 pub(crate) struct Header {
     pub(crate) meta: SnapshotMeta,
     pub(crate) header_len: u32,
-    pub(crate) piece_bytes: u32,
+    pub(crate) chunk_bytes: u32,
     pub(crate) content_bytes: u64,
     pub(crate) check: u32,
 }
@@ -71,7 +71,7 @@ pub struct SnapshotFile<D: Disk> {
 }
 
 impl<D: Disk + Clone> SnapshotFile<D> {
-    /// Opens the newest snapshot in the folder, if there is one.
+    /// Opens the newest snapshot in the directory, if there is one.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::OtherCluster`] or [`LogError::NewerFormat`] if the header is not valid;
@@ -94,12 +94,12 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         found.map(|(_, origin)| SnapshotFile::open_as(disk, options, last, origin)).transpose()
     }
 
-    /// Opens a backup: a snapshot file outside of a data folder. It may belong to any cluster.
+    /// Opens a backup: a snapshot file outside of a data directory. It may belong to any cluster.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if the file is no backup, is incomplete, or has a damaged header;
     /// [`LogError::NewerFormat`], [`LogError::LevelTooNew`], [`LogError::Io`].
-    pub fn open_backup(disk: &D, name: &str, level_max: Level) -> Result<SnapshotFile<D>, LogError> {
+    pub fn open_backup(disk: &D, name: &str, max_level: Level) -> Result<SnapshotFile<D>, LogError> {
         let failed = |error| LogError::io("cannot read", name, error);
         let file = disk.open(name).map_err(failed)?;
         let len = disk.len(&file).map_err(failed)?;
@@ -118,7 +118,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         if let Some(id) = front.get(CLUSTER_AT..CLUSTER_AT + cluster.0.len()) {
             cluster.0.copy_from_slice(id);
         }
-        let options = SnapshotOptions { cluster, group: GroupId(0), piece_bytes: 1, level_max };
+        let options = SnapshotOptions { cluster, group: GroupId(0), chunk_bytes: 1, max_level };
         let header = Header::read(disk, &file, name, &options)?;
         let whole = header.file_bytes();
         if len != whole {
@@ -165,22 +165,22 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         self.header.name()
     }
 
-    /// The number of pieces in which the snapshot is stored and sent. The header counts as one piece.
-    pub fn pieces(&self) -> u64 {
-        1 + self.header.pieces()
+    /// The number of chunks in which the snapshot is stored and sent. The header counts as one chunk.
+    pub fn chunks(&self) -> u64 {
+        1 + self.header.chunks()
     }
 
-    /// The bytes of piece `number` as they are in the file: piece 0 is the header, the others hold the state, each
-    /// with length and checksum. `None` after the last piece.
+    /// The bytes of chunk `number` as they are in the file: chunk 0 is the header, the others hold the state, each
+    /// with length and checksum. `None` after the last chunk.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written; [`LogError::Io`].
-    pub fn piece(&self, number: u64) -> Result<Option<Bytes>, LogError> {
+    pub fn chunk(&self, number: u64) -> Result<Option<Bytes>, LogError> {
         let Some((offset, len)) = self.header.place(number) else { return Ok(None) };
         let bytes = read_chunk(&self.disk, &self.file, offset, len)
             .map_err(|error| LogError::io("cannot read", &self.name, error))?;
-        if number > 0 && self.header.check_piece(self.cluster, number, &bytes).is_none() {
-            let what = format!("the checksum of piece {number} of the snapshot does not match");
+        if number > 0 && self.header.check_chunk(self.cluster, number, &bytes).is_none() {
+            let what = format!("the checksum of chunk {number} of the snapshot does not match");
             return Err(LogError::corrupt(&self.name, offset, what));
         }
         Ok(Some(bytes))
@@ -192,23 +192,23 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     /// [`LogError::Corrupt`], [`LogError::Io`].
     pub fn check(&self) -> Result<(), LogError> {
         let (mut number, mut check) = (1, 0);
-        while let Some(piece) = self.piece(number)? {
-            check = chain(check, &piece);
+        while let Some(chunk) = self.chunk(number)? {
+            check = chain(check, &chunk);
             number += 1;
         }
         self.check_chain(check)
     }
 
-    /// Compares `check` with the checksum in the header of the snapshot file. The caller computes `check` over all data pieces of the file.
+    /// Compares `check` with the checksum in the header of the snapshot file. The caller computes `check` over all data chunks of the file.
     fn check_chain(&self, check: u32) -> Result<(), LogError> {
         if check == self.header.check {
             return Ok(());
         }
-        Err(LogError::corrupt(&self.name, 0, "the pieces of the snapshot do not match its header"))
+        Err(LogError::corrupt(&self.name, 0, "the chunks of the snapshot do not match its header"))
     }
 
-    /// Returns a reader for the state machine's data in this snapshot. The reader verifies the checksum of each piece of the file before it returns
-    /// bytes from that piece.
+    /// Returns a reader for the state machine's data in this snapshot. The reader verifies the checksum of each chunk of the file before it returns
+    /// bytes from that chunk.
     pub fn into_reader(self) -> SnapshotReader<D> {
         SnapshotReader { file: self, next: 1, rest: Bytes::new(), check: 0 }
     }
@@ -227,14 +227,14 @@ impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         if self.rest.is_empty() {
             let damaged = |error: LogError| std::io::Error::new(std::io::ErrorKind::InvalidData, error);
-            let piece = self.file.piece(self.next).map_err(|error| {
+            let chunk = self.file.chunk(self.next).map_err(|error| {
                 if let LogError::Io { source, .. } = error { source } else { damaged(error) }
             })?;
-            let Some(piece) = piece else {
+            let Some(chunk) = chunk else {
                 return self.file.check_chain(self.check).map(|()| 0).map_err(damaged);
             };
-            self.check = chain(self.check, &piece);
-            self.rest = piece.slice(PIECE_HEAD_BYTES..);
+            self.check = chain(self.check, &chunk);
+            self.rest = chunk.slice(CHUNK_HEAD_BYTES..);
             self.next += 1;
         }
         let len = buffer.len().min(self.rest.len());
@@ -245,45 +245,45 @@ impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
 }
 
 impl Header {
-    /// The number of pieces into which the snapshot's state is split. The header is not counted.
-    pub(crate) fn pieces(&self) -> u64 {
-        self.content_bytes.div_ceil(u64::from(self.piece_bytes))
+    /// The number of chunks into which the snapshot's state is split. The header is not counted.
+    pub(crate) fn chunks(&self) -> u64 {
+        self.content_bytes.div_ceil(u64::from(self.chunk_bytes))
     }
 
     pub(crate) fn file_bytes(&self) -> u64 {
-        u64::from(self.header_len) + self.pieces() * PIECE_HEAD_BYTES as u64 + self.content_bytes
+        u64::from(self.header_len) + self.chunks() * CHUNK_HEAD_BYTES as u64 + self.content_bytes
     }
 
     pub(crate) fn name(&self) -> SnapshotName {
         SnapshotName { last: self.meta.last, bytes: self.file_bytes(), check: self.check }
     }
 
-    /// The file offset and the length of piece `number` of the snapshot. The length includes the piece's length field and checksum.
+    /// The file offset and the length of chunk `number` of the snapshot. The length includes the chunk's length field and checksum.
     pub(crate) fn place(&self, number: u64) -> Option<(u64, usize)> {
         if number == 0 {
             return Some((0, self.header_len as usize));
         }
         let before = number - 1;
-        if before >= self.pieces() {
+        if before >= self.chunks() {
             return None;
         }
-        let piece_bytes = u64::from(self.piece_bytes);
-        let offset = u64::from(self.header_len) + before * (PIECE_HEAD_BYTES as u64 + piece_bytes);
-        let len = piece_bytes.min(self.content_bytes - before * piece_bytes);
-        let len = usize::try_from(len).expect("a piece is at most a few MiB");
-        Some((offset, PIECE_HEAD_BYTES + len))
+        let chunk_bytes = u64::from(self.chunk_bytes);
+        let offset = u64::from(self.header_len) + before * (CHUNK_HEAD_BYTES as u64 + chunk_bytes);
+        let len = chunk_bytes.min(self.content_bytes - before * chunk_bytes);
+        let len = usize::try_from(len).expect("a chunk is at most a few MiB");
+        Some((offset, CHUNK_HEAD_BYTES + len))
     }
 
-    /// Checks one piece of the snapshot and returns its payload; `None` if the length or the checksum of the piece is wrong.
-    pub(crate) fn check_piece(&self, cluster: ClusterId, number: u64, piece: &Bytes) -> Option<Bytes> {
+    /// Checks one chunk of the snapshot and returns its payload; `None` if the length or the checksum of the chunk is wrong.
+    pub(crate) fn check_chunk(&self, cluster: ClusterId, number: u64, chunk: &Bytes) -> Option<Bytes> {
         let (_, len) = self.place(number)?;
-        if piece.len() != len || number == 0 {
+        if chunk.len() != len || number == 0 {
             return None;
         }
-        let mut head = &piece[..PIECE_HEAD_BYTES];
-        let content = piece.slice(PIECE_HEAD_BYTES..);
+        let mut head = &chunk[..CHUNK_HEAD_BYTES];
+        let content = chunk.slice(CHUNK_HEAD_BYTES..);
         let says = (head.get_u32_le() as usize, head.get_u32_le());
-        (says == (content.len(), piece_check(cluster, self.meta.last, number, &content))).then_some(content)
+        (says == (content.len(), chunk_check(cluster, self.meta.last, number, &content))).then_some(content)
     }
 
     pub(crate) fn encode(&self, options: &SnapshotOptions) -> Bytes {
@@ -293,7 +293,7 @@ impl Header {
         out.put_u32_le(options.group.0);
         out.put_slice(&options.cluster.0);
         out.put_u32_le(self.header_len);
-        out.put_u32_le(self.piece_bytes);
+        out.put_u32_le(self.chunk_bytes);
         out.put_u64_le(self.content_bytes);
         out.put_u32_le(self.check);
         let meta_len =
@@ -332,14 +332,14 @@ impl Header {
                 wanted: options.cluster,
             });
         }
-        let (header_len, piece_bytes) = (fields.get_u32_le(), fields.get_u32_le());
+        let (header_len, chunk_bytes) = (fields.get_u32_le(), fields.get_u32_le());
         let (content_bytes, check) = (fields.get_u64_le(), fields.get_u32_le());
         let meta_len = fields.get_u32_le() as usize;
         let sound = group == options.group
-            && bytes.len() <= HEADER_BYTES_MAX
+            && bytes.len() <= MAX_HEADER_BYTES
             && header_len as usize == bytes.len()
-            && (1..=PIECE_BYTES_MAX).contains(&(piece_bytes as usize))
-            && content_bytes <= CONTENT_BYTES_MAX
+            && (1..=MAX_CHUNK_BYTES).contains(&(chunk_bytes as usize))
+            && content_bytes <= MAX_CONTENT_BYTES
             && meta_len <= fields.len();
         if !sound {
             return Err(damage("the header of the snapshot contradicts itself or is another group's"));
@@ -347,9 +347,9 @@ impl Header {
         let meta = SnapshotMeta::decode(&mut fields.split_to(meta_len))
             .map_err(|error| damage(&format!("invalid snapshot metadata: {error}")))?;
         if !planted::is(Bug::NewerSnapshotInstalled) {
-            LevelTooNew::check(meta.level, options.level_max).map_err(LogError::LevelTooNew)?;
+            LevelTooNew::check(meta.level, options.max_level).map_err(LogError::LevelTooNew)?;
         }
-        Ok(Header { meta, header_len, piece_bytes, content_bytes, check })
+        Ok(Header { meta, header_len, chunk_bytes, content_bytes, check })
     }
 
     fn read<D: Disk>(
@@ -364,7 +364,7 @@ impl Header {
             return Err(LogError::corrupt(name, 0, ENDS_EARLY));
         }
         let len = (&front[32..36]).get_u32_le() as usize;
-        if !(HEADER_FIXED_BYTES..=HEADER_BYTES_MAX).contains(&len) {
+        if !(HEADER_FIXED_BYTES..=MAX_HEADER_BYTES).contains(&len) {
             return Err(LogError::corrupt(name, 0, "the file does not begin as a snapshot"));
         }
         let header = read_chunk(disk, file, 0, len).map_err(failed)?;
@@ -378,20 +378,20 @@ impl Header {
 /// The length of the header for this metadata.
 pub(crate) fn header_len(meta: &SnapshotMeta) -> u32 {
     let len = (HEADER_FIXED_BYTES + meta.encoded_len() + 4).next_multiple_of(512);
-    assert!(len <= HEADER_BYTES_MAX, "a membership has some thousand nodes at most");
+    assert!(len <= MAX_HEADER_BYTES, "a membership has some thousand nodes at most");
     u32::try_from(len).expect("the bound fits 32 bits")
 }
 
-/// Computes the checksum of one piece of a snapshot.
-pub(crate) fn piece_check(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
+/// Computes the checksum of one chunk of a snapshot.
+pub(crate) fn chunk_check(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
     let words = [last.term.0, last.index.0, number].map(u64::to_le_bytes);
     let seed = crc32c::crc32c_append(crc32c::crc32c(&cluster.0), words.as_flattened());
     crc32c::crc32c_append(seed, content)
 }
 
-/// Adds the length and the checksum of `piece` to `check`, the running checksum over all pieces.
-pub(crate) fn chain(check: u32, piece: &[u8]) -> u32 {
-    crc32c::crc32c_append(check, &piece[..PIECE_HEAD_BYTES])
+/// Adds the length and the checksum of `chunk` to `check`, the running checksum over all chunks.
+pub(crate) fn chain(check: u32, chunk: &[u8]) -> u32 {
+    crc32c::crc32c_append(check, &chunk[..CHUNK_HEAD_BYTES])
 }
 
 /// Lists the snapshots on the disk, the newest last. If two end with the same entry, the snapshot that was received from a peer comes last.
@@ -423,16 +423,16 @@ pub(crate) fn parse_name(name: &str) -> Option<(EntryId, Origin)> {
     (file_name(id, origin).strip_prefix(SNAPSHOT_DIR)?.strip_prefix('/')? == name).then_some((id, origin))
 }
 
-/// The folder of the snapshots.
+/// The directory of the snapshots.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
-/// The maximum length of one piece of a snapshot, in bytes. A piece must fit into one network frame.
-pub const PIECE_BYTES_MAX: usize = 4 << 20;
-/// The size of the prefix of each snapshot piece, in bytes: a length field and a checksum.
-pub(crate) const PIECE_HEAD_BYTES: usize = 8;
+/// The maximum length of one chunk of a snapshot, in bytes. A chunk must fit into one network frame.
+pub const MAX_CHUNK_BYTES: usize = 4 << 20;
+/// The size of the prefix of each snapshot chunk, in bytes: a length field and a checksum.
+pub(crate) const CHUNK_HEAD_BYTES: usize = 8;
 /// The longest header of a snapshot, in bytes.
-pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
+pub(crate) const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The maximum size of the state in a snapshot, in bytes. The limit prevents an overflow when file offsets are computed.
-const CONTENT_BYTES_MAX: u64 = 1 << 60;
+const MAX_CONTENT_BYTES: u64 = 1 << 60;
 const HEADER_FIXED_BYTES: usize = 56;
 /// The offset of the cluster id in the header.
 const CLUSTER_AT: usize = 16;

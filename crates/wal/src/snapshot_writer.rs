@@ -1,4 +1,4 @@
-//! Writes a snapshot of this node's own state: under a temporary name, synced, renamed, and the folder synced. A
+//! Writes a snapshot of this node's own state: under a temporary name, synced, renamed, and the directory synced. A
 //! crash leaves the whole snapshot or none. The log is compacted only after [`SnapshotWriter::finish`] has returned.
 
 use std::io;
@@ -11,20 +11,20 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::segment::BESIDE;
 use crate::snapshot_file::{
-    Header, Origin, PIECE_BYTES_MAX, PIECE_HEAD_BYTES, SNAPSHOT_DIR, SnapshotOptions, chain, file_name,
-    header_len, piece_check,
+    CHUNK_HEAD_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions, chain, chunk_check,
+    file_name, header_len,
 };
 
-/// A snapshot that is being written. The state is written to it as a stream; at most one piece is in memory.
+/// A snapshot that is being written. The state is written to it as a stream; at most one chunk is in memory.
 pub struct SnapshotWriter<D: Disk> {
     disk: D,
     file: D::File,
     options: SnapshotOptions,
     header: Header,
-    /// The buffer for the next piece of snapshot data to write. Its first bytes are reserved for the length and the checksum of the piece.
-    piece: Vec<u8>,
-    /// How many pieces of snapshot data have been written to the file.
-    pieces: u64,
+    /// The buffer for the next chunk of snapshot data to write. Its first bytes are reserved for the length and the checksum of the chunk.
+    chunk: Vec<u8>,
+    /// How many chunks of snapshot data have been written to the file.
+    chunks: u64,
     beside: String,
 }
 
@@ -36,13 +36,13 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     /// [`LogError::Full`] if the disk has no space, else [`LogError::Io`].
     ///
     /// # Panics
-    /// If `options.piece_bytes` is out of its range.
+    /// If `options.chunk_bytes` is out of its range.
     pub fn begin(
         disk: D,
         options: SnapshotOptions,
         meta: SnapshotMeta,
     ) -> Result<SnapshotWriter<D>, LogError> {
-        assert!((1..=PIECE_BYTES_MAX).contains(&options.piece_bytes), "a piece fits into one frame");
+        assert!((1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes), "a chunk fits into one frame");
         assert!(meta.membership_index <= meta.last.index, "a snapshot covers the membership that it carries");
         let beside = format!("{}{BESIDE}", file_name(meta.last, Origin::Taken));
         let failed = |error| failed(&beside, error);
@@ -55,13 +55,13 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         let header = Header {
             header_len: header_len(&meta),
             meta,
-            piece_bytes: u32::try_from(options.piece_bytes).expect("the bound fits 32 bits"),
+            chunk_bytes: u32::try_from(options.chunk_bytes).expect("the bound fits 32 bits"),
             content_bytes: 0,
             check: 0,
         };
-        let mut piece = Vec::with_capacity(PIECE_HEAD_BYTES + options.piece_bytes);
-        piece.resize(PIECE_HEAD_BYTES, 0);
-        Ok(SnapshotWriter { disk, file, options, header, piece, pieces: 0, beside })
+        let mut chunk = Vec::with_capacity(CHUNK_HEAD_BYTES + options.chunk_bytes);
+        chunk.resize(CHUNK_HEAD_BYTES, 0);
+        Ok(SnapshotWriter { disk, file, options, header, chunk, chunks: 0, beside })
     }
 
     /// Makes the snapshot durable under its final name.
@@ -95,10 +95,10 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     fn complete(mut self) -> Result<SnapshotName, LogError> {
         let beside = self.beside.clone();
         let failed = |error| failed(&beside, error);
-        if self.piece.len() > PIECE_HEAD_BYTES {
-            self.put_piece().map_err(failed)?;
+        if self.chunk.len() > CHUNK_HEAD_BYTES {
+            self.put_chunk().map_err(failed)?;
         }
-        assert!(self.pieces == self.header.pieces(), "the pieces hold the whole state");
+        assert!(self.chunks == self.header.chunks(), "the chunks hold the whole state");
         let header = self.header.encode(&self.options);
         self.disk.write_at(&self.file, &header, 0).map_err(failed)?;
         if !planted::is(Bug::SnapshotNotSynced) {
@@ -112,35 +112,35 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         Ok(self.header.name())
     }
 
-    fn put_piece(&mut self) -> io::Result<()> {
-        let number = self.pieces + 1;
-        let content = &self.piece[PIECE_HEAD_BYTES..];
-        let len = u32::try_from(content.len()).expect("a piece is at most a few MiB");
-        let check = piece_check(self.options.cluster, self.header.meta.last, number, content);
-        let mut head = &mut self.piece[..PIECE_HEAD_BYTES];
+    fn put_chunk(&mut self) -> io::Result<()> {
+        let number = self.chunks + 1;
+        let content = &self.chunk[CHUNK_HEAD_BYTES..];
+        let len = u32::try_from(content.len()).expect("a chunk is at most a few MiB");
+        let check = chunk_check(self.options.cluster, self.header.meta.last, number, content);
+        let mut head = &mut self.chunk[..CHUNK_HEAD_BYTES];
         head.put_u32_le(len);
         head.put_u32_le(check);
         self.header.content_bytes += u64::from(len);
-        let (offset, _) = self.header.place(number).expect("the piece is counted in the length of the state");
-        self.disk.write_at(&self.file, &self.piece, offset)?;
-        self.header.check = chain(self.header.check, &self.piece);
-        self.pieces = number;
-        self.piece.truncate(PIECE_HEAD_BYTES);
+        let (offset, _) = self.header.place(number).expect("the chunk is counted in the length of the state");
+        self.disk.write_at(&self.file, &self.chunk, offset)?;
+        self.header.check = chain(self.header.check, &self.chunk);
+        self.chunks = number;
+        self.chunk.truncate(CHUNK_HEAD_BYTES);
         Ok(())
     }
 }
 
 impl<D: Disk + Clone> io::Write for SnapshotWriter<D> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = PIECE_HEAD_BYTES + self.options.piece_bytes - self.piece.len();
+        let room = CHUNK_HEAD_BYTES + self.options.chunk_bytes - self.chunk.len();
         let len = room.min(bytes.len());
-        self.piece.extend_from_slice(&bytes[..len]);
+        self.chunk.extend_from_slice(&bytes[..len]);
         if len == room {
-            self.put_piece()?;
+            self.put_chunk()?;
         }
         assert!(
-            self.piece.len() < PIECE_HEAD_BYTES + self.options.piece_bytes,
-            "a full piece is written at once"
+            self.chunk.len() < CHUNK_HEAD_BYTES + self.options.chunk_bytes,
+            "a full chunk is written at once"
         );
         Ok(len)
     }

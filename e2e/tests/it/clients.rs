@@ -35,7 +35,7 @@ on.finish = "Done"
 type = "final"
 "#;
 
-fn folder(name: &str) -> PathBuf {
+fn directory(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients").join(name)
 }
 
@@ -53,7 +53,7 @@ impl Driver {
             _ => ("node", "driver.js"),
         };
         let mut command = Command::new(program);
-        command.arg(script).current_dir(folder(language)).env("QUORATE_ENDPOINTS", endpoints);
+        command.arg(script).current_dir(directory(language)).env("QUORATE_ENDPOINTS", endpoints);
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = started.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
         let (stdin, stdout) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
@@ -302,16 +302,16 @@ fn the_examples_of_the_readmes_give_the_shown_output() {
     {
         let mut cluster = Cluster::start(1).expect("a server starts");
         cluster.wait_ready(0).expect("it gets ready");
-        let page = std::fs::read_to_string(folder(language).join("README.md")).expect("it is there");
+        let page = std::fs::read_to_string(directory(language).join("README.md")).expect("it is there");
         let mut blocks =
             page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a block").1);
         let (example, shown) = (blocks.next().expect("an example"), blocks.next().expect("its output"));
         let example = example.replace("127.0.0.1:7480", &cluster.endpoint(0));
-        let module = format!("\"{}\"", folder(language).join("quorate.js").display());
-        let dir = tempfile::tempdir().expect("a folder");
+        let module = format!("\"{}\"", directory(language).join("quorate.js").display());
+        let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join(name);
         std::fs::write(&file, example.replace("\"quorate\"", &module)).expect("it can be written");
-        let output = Command::new(program).arg(&file).env("PYTHONPATH", folder(language)).output();
+        let output = Command::new(program).arg(&file).env("PYTHONPATH", directory(language)).output();
         let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
         let said = String::from_utf8_lossy(&output.stdout);
         assert_eq!(said, shown, "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,5 +1,5 @@
 //! The console in a real browser, as its users click through it. With
-//! `E2E_PICTURES=FOLDER` the tests also write screenshots of each view, and those of the tour in the README.
+//! `E2E_PICTURES=DIRECTORY` the tests also write screenshots of each view, and those of the tour in the README.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -69,11 +69,11 @@ fn make_orders(dev: &Dev, dir: &Path) {
     }
 }
 
-/// The folder for screenshots, if `E2E_PICTURES` is set.
+/// The directory for screenshots, if `E2E_PICTURES` is set.
 fn pictures() -> Option<PathBuf> {
-    let folder = PathBuf::from(std::env::var_os("E2E_PICTURES")?);
-    std::fs::create_dir_all(&folder).expect("the folder for the pictures");
-    Some(folder)
+    let directory = PathBuf::from(std::env::var_os("E2E_PICTURES")?);
+    std::fs::create_dir_all(&directory).expect("the directory for the pictures");
+    Some(directory)
 }
 
 /// Takes screenshots of a view, wide and narrow, light and dark.
@@ -88,13 +88,13 @@ fn picture(browser: &mut Browser, view: &str) {
 
 /// Takes a screenshot if `E2E_PICTURES` is set.
 fn take(browser: &mut Browser, (width, height): (u32, u32), name: &str) {
-    let Some(folder) = pictures() else { return };
+    let Some(directory) = pictures() else { return };
     browser.size(width, height).expect("a size");
     // Wait for two animation frames, so that the browser has redrawn the page at the new window size.
     let drawn = "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))";
     browser.value("scrollTo(0, 0)").expect("it scrolls");
     browser.wait(drawn).expect("a frame");
-    browser.picture(&folder.join(format!("{name}.png"))).expect("a picture");
+    browser.picture(&directory.join(format!("{name}.png"))).expect("a picture");
 }
 
 /// The width and height in pixels of the screenshots for the tour in the README.
@@ -104,7 +104,7 @@ const TOUR: (u32, u32) = (1_000, 720);
 #[ignore = "needs chromium"]
 fn each_view_shows_the_cluster() {
     let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
     make_orders(&dev, dir.path());
     let files = ["incident.toml", "incidents-sample.csv"];
@@ -119,7 +119,7 @@ fn each_view_shows_the_cluster() {
         ("machine-with-many-ways", "machine/incident", "Accepted_Wait"),
         ("instance", "instance/order/1090", "pay"),
         ("feed", "feed", "Changes appear here as they happen."),
-        ("hooks", "hooks", "There is no hook."),
+        ("webhooks", "webhooks", "There is no webhook."),
     ] {
         browser.value(&format!("location.hash = '#/{view}'")).expect("a view");
         browser.wait(&format!("document.querySelector('main').innerText.includes('{shown}')")).expect(name);
@@ -143,7 +143,7 @@ fn each_view_shows_the_cluster() {
 #[ignore = "needs chromium"]
 fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
     make_orders(&dev, dir.path());
     browser.open(&dev.console).expect("it opens");
@@ -197,7 +197,7 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
 #[ignore = "needs chromium"]
 fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
     browser.open(&dev.console).expect("it opens");
     browser.click("[data-writes]").expect("the page changes an instance");
@@ -240,7 +240,7 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
 #[ignore = "needs chromium"]
 fn a_reader_sees_no_button_that_would_be_refused() {
     let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(&dir.path().join("data"), &["--tls"]).expect("dev starts");
     let certs = dir.path().join("data/certs/client-dev").display().to_string();
     let run = |args: &[&str]| run(&dev, &[&["--certs", &certs], args].concat());
@@ -304,7 +304,7 @@ fn a_reader_sees_no_button_that_would_be_refused() {
 #[ignore = "needs chromium"]
 fn the_page_says_when_live_updates_stop() {
     let mut browser = Browser::start().expect("chromium starts");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(&dir.path().join("data"), &[]).expect("dev starts");
     browser.open(&dev.console).expect("it opens");
     browser.wait("document.querySelector('nav')").expect("the page");

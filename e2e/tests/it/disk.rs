@@ -13,17 +13,17 @@ use crate::faults::{SOME, loaded, verify};
 use crate::load::connect_with;
 
 /// Small log files, so that a node creates new ones often.
-const SETTINGS: &str = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
+const SETTINGS: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
 /// A node with a full disk must refuse a write within this time. The value is below the timeouts of the client (3 s) and the
 /// node (10 s), so a timeout cannot be mistaken for a refusal.
 const WAITED: Duration = Duration::from_millis(2_500);
 /// The number of power failures. Each one happens at another moment.
 const OUTAGES: usize = 3;
 
-/// Starts a cluster in which `nodes` have their data folders on `disk`.
+/// Starts a cluster in which `nodes` have their data directories on `disk`.
 fn cluster_on(disk: &SmallDisk, nodes: std::ops::Range<usize>) -> Cluster {
-    let folder = |node| (node, disk.path().join(format!("n{}", node + 1)));
-    let data_dirs: BTreeMap<_, _> = nodes.map(folder).collect();
+    let directory = |node| (node, disk.path().join(format!("n{}", node + 1)));
+    let data_dirs: BTreeMap<_, _> = nodes.map(directory).collect();
     let options = Options { settings: SETTINGS, data_dirs, ..Options::default() };
     Cluster::start_with(options).expect("three servers start")
 }

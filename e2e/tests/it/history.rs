@@ -20,7 +20,7 @@ use quorate_sim::check::linearizable::search::{Effort, Verdict, judge};
 
 /// The most search steps that the linearizability check may take for one instance. It usually needs about one step for each
 /// operation, because the revision numbers in the answers rule out most orders.
-const STEPS_MAX: u64 = 10_000_000;
+const MAX_STEPS: u64 = 10_000_000;
 
 /// A history to which many clients write. Clones share it.
 #[derive(Clone)]
@@ -153,9 +153,9 @@ impl Record {
     /// Checks that the history is linearizable. Returns statistics of the check, such as the number of steps.
     ///
     /// # Errors
-    /// If the history is not linearizable, or the check gives up after `STEPS_MAX` steps. The error message lists all operations on the affected instance.
+    /// If the history is not linearizable, or the check gives up after `MAX_STEPS` steps. The error message lists all operations on the affected instance.
     pub(crate) fn judge(&self) -> Result<Effort, String> {
-        let (verdict, effort) = judge(&self.history, STEPS_MAX);
+        let (verdict, effort) = judge(&self.history, MAX_STEPS);
         match verdict {
             Verdict::Linearizable => Ok(effort),
             Verdict::Broken { object, blocked, explained } => Err(format!(
@@ -165,7 +165,7 @@ impl Record {
                 self.story(object)
             )),
             Verdict::Undecided { object } => Err(format!(
-                "no verdict on {} within {STEPS_MAX} steps:\n{}",
+                "no verdict on {} within {MAX_STEPS} steps:\n{}",
                 self.name(object),
                 self.story(object)
             )),

@@ -60,7 +60,7 @@ fn apply(endpoints: &str) {
 #[test]
 fn an_import_gives_the_same_figures_when_the_leader_is_killed_twice_and_when_it_is_repeated() {
     let mut cluster = Cluster::start(3).expect("three servers start");
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let rejected = dir.path().join("rejected.csv");
     apply(&cluster.endpoints());
     let mut command = Command::new(quorate().expect("the binary"));
@@ -84,9 +84,9 @@ fn an_import_gives_the_same_figures_when_the_leader_is_killed_twice_and_when_it_
 
 #[test]
 fn a_dev_cluster_killed_whole_and_started_again_goes_on_with_the_repeated_import() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let (folder, rejected) = (dir.path().join("data"), dir.path().join("rejected.csv"));
-    let dev = Dev::start(&folder, &[]).expect("dev starts");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (directory, rejected) = (dir.path().join("data"), dir.path().join("rejected.csv"));
+    let dev = Dev::start(&directory, &[]).expect("dev starts");
     apply(&dev.endpoints);
     let mut command = Command::new(quorate().expect("the binary"));
     command.env("QUORATE_ENDPOINTS", &dev.endpoints).args(import_args(&rejected));
@@ -103,7 +103,7 @@ fn a_dev_cluster_killed_whole_and_started_again_goes_on_with_the_repeated_import
     running.kill().expect("a child can be killed");
     running.wait().expect("it can be waited for");
 
-    let dev = Dev::start(&folder, &[]).expect("dev starts");
+    let dev = Dev::start(&directory, &[]).expect("dev starts");
     let report = import(&dev.endpoints, &rejected);
     check(&dev.endpoints, &report, &rejected);
     drop(dev);

@@ -105,7 +105,7 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     propose(&client, "job", "start", &keyed(start.clone(), Duration::ZERO)).await;
     // Each batch makes one change to each of `BATCH_LEN` instances. The first batch creates them.
     let events = std::iter::once(None).chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
-    for (batch, event) in events.take(KEYS_LEN_MAX / BATCH_LEN).enumerate() {
+    for (batch, event) in events.take(MAX_KEYS_LEN / BATCH_LEN).enumerate() {
         let line = |id| BatchLine {
             machine: "lifecycle".to_owned(),
             id: format!("other-{id}"),
@@ -134,5 +134,5 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
 }
 
 /// The number of keys that the cluster keeps (docs/limits.md).
-const KEYS_LEN_MAX: usize = 524_288;
+const MAX_KEYS_LEN: usize = 524_288;
 const BATCH_LEN: usize = 512;

@@ -11,9 +11,9 @@ use crate::random::setting;
 /// The number of clients; each has its own instance.
 const CLIENTS: usize = 16;
 /// The minimum number of kills for a meaningful test.
-const KILLS_MIN: usize = 5;
+const MIN_KILLS: usize = 5;
 /// The minimum number of acknowledged proposals for a meaningful test.
-const ACKNOWLEDGED_MIN: usize = 100;
+const MIN_ACKNOWLEDGED: usize = 100;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_acknowledged_proposal_survives_random_kills_exactly_once_on_every_node() {
@@ -26,8 +26,8 @@ async fn every_acknowledged_proposal_survives_random_kills_exactly_once_on_every
         let begin = Instant::now();
         // The seed fixes which nodes are killed and the pauses between kills. Runs still differ, because the timing of real processes varies.
         let mut random = 0x9E37_79B9_7F4A_7C15_u64;
-        // On a slow computer, the loop runs longer than planned, until it has killed a node `KILLS_MIN` times.
-        while begin.elapsed() < long || kills < KILLS_MIN {
+        // On a slow computer, the loop runs longer than planned, until it has killed a node `MIN_KILLS` times.
+        while begin.elapsed() < long || kills < MIN_KILLS {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let victim = usize::try_from(random >> 33).expect("31 bits") % 3;
             cluster.kill(victim).expect("every node runs");
@@ -40,10 +40,10 @@ async fn every_acknowledged_proposal_survives_random_kills_exactly_once_on_every
     });
     let (cluster, kills) = killing.await.expect("the killer does not panic");
     // With all nodes back, the cluster continues.
-    load.progress(ACKNOWLEDGED_MIN).await;
+    load.progress(MIN_ACKNOWLEDGED).await;
     let told = load.stop().await;
     let total = told.total();
     println!("{kills} kills, {total} proposals acknowledged");
-    assert!(total >= ACKNOWLEDGED_MIN, "a test that met nothing proves nothing: {total} acknowledged");
+    assert!(total >= MIN_ACKNOWLEDGED, "a test that met nothing proves nothing: {total} acknowledged");
     told.verify(&cluster).await;
 }

@@ -212,7 +212,7 @@ impl OwnClient {
 
     fn took(&self, begin: Instant) {
         let ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.tally.slowest_ms.fetch_max(ms, Ordering::Relaxed);
+        self.tally.slowest_ms.max_fetch(ms, Ordering::Relaxed);
     }
 
     async fn failed(&self) {
@@ -238,7 +238,7 @@ pub(crate) fn connect(endpoints: &str) -> Client {
 /// A client of these endpoints with up to 40 attempts for each call: the leader may change at any moment, and on a slow
 /// machine the election takes long.
 pub(crate) fn connect_patiently(endpoints: &str) -> Client {
-    connect_with(endpoints, RetryPolicy { attempts_max: 40, ..RetryPolicy::default() })
+    connect_with(endpoints, RetryPolicy { max_attempts: 40, ..RetryPolicy::default() })
 }
 
 pub(crate) fn connect_with(endpoints: &str, retry: RetryPolicy) -> Client {

@@ -158,7 +158,7 @@ async fn mixed(network: Network) {
     let kinds = kinds(network);
     let (seed, long) = (setting("E2E_SEED").unwrap_or(1), setting("E2E_LONG").unwrap_or(0));
     // A node notices an injected full disk only when it allocates a log file. Small log files make that happen soon.
-    let settings = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
+    let settings = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
     let options = Options { network, settings, ..Options::default() };
     let mut cluster = Cluster::start_with(options).expect("three servers start");
     let load = Load::start(&cluster, CLIENTS);

@@ -15,7 +15,7 @@ pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F
     match enclosed(test).expect("the test starts again") {
         Place::Inside => {
             let long = Duration::from_secs(60 * crate::random::setting("E2E_LONG").unwrap_or(0));
-            let bounded = async { tokio::time::timeout(RUN_MAX + long, body()).await };
+            let bounded = async { tokio::time::timeout(MAX_RUN + long, body()).await };
             let ended = tokio::runtime::Runtime::new().expect("a runtime").block_on(bounded);
             ended.expect("a run inside namespaces ends within its bound");
         }
@@ -30,7 +30,7 @@ pub(crate) fn alone<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F
 }
 
 /// The time limit for a test that runs in its own Linux namespaces. It must be long enough for the test that uses a large state.
-const RUN_MAX: Duration = Duration::from_secs(20 * 60);
+const MAX_RUN: Duration = Duration::from_secs(20 * 60);
 
 /// Sends an HTTP request that creates the instance `id` over an open connection.
 fn wish(stream: &mut TcpStream, id: &str) {

@@ -10,7 +10,7 @@ use crate::faults::{CLIENTS, SOME, loaded, three, verify};
 use crate::random::setting;
 
 /// Small log files and early snapshots, so that the log is compacted soon.
-const SMALL: &str = "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"256KiB\"\nsnapshot_log_bytes_min = \"64KiB\"\n";
+const SMALL: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\nmin_snapshot_log_bytes = \"64KiB\"\n";
 
 /// All nodes are restarted one after the other with SIGTERM, under load, as for an upgrade. `E2E_LONG=N` repeats that N times. No request fails
 /// after the retries of the client, because a leader hands over before it stops.

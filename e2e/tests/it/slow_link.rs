@@ -20,11 +20,11 @@ use crate::net::alone;
 use crate::random::setting;
 
 const SETTINGS: &str =
-    "[limits]\ncommand_bytes_max = \"64KiB\"\nsegment_bytes = \"1MiB\"\nsnapshot_log_bytes_min = \"2MiB\"\n";
+    "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"1MiB\"\nmin_snapshot_log_bytes = \"2MiB\"\n";
 /// The size of the payload that each instance holds, in bytes.
 const OBJECT_BYTES: usize = 48 << 10;
 /// The size limit of the server's change feed, in bytes.
-const FEED_BYTES_MAX: u64 = 64 << 20;
+const MAX_FEED_BYTES: u64 = 64 << 20;
 /// The number of clients that create the instances.
 const MAKERS: usize = 8;
 /// The size of the state if `E2E_STATE_MB` is not set.
@@ -109,7 +109,7 @@ async fn joins_behind_a_narrow_link(bytes: u64, kilobits: u32) {
     let installed = metric(&cluster, far, "quorate_snapshots_installed_total");
     // On a slow machine the log may grow so much during the transfer that the node needs a second snapshot.
     assert!(installed <= 2, "{installed} snapshots were installed");
-    assert!(got < installed * snapshot_bytes_max(bytes), "too much: {got} bytes for {installed}");
+    assert!(got < installed * max_snapshot_bytes(bytes), "too much: {got} bytes for {installed}");
     assert!(got + got / 50 > bytes, "the whole state came as a snapshot: {got} of {bytes}");
     assert!(sent < got + got / 5, "what has come does not come again: {sent} for {got}");
     assert_eq!(busy.failed, 0, "no request fails");
@@ -118,8 +118,8 @@ async fn joins_behind_a_narrow_link(bytes: u64, kilobits: u32) {
 }
 
 /// The largest expected snapshot for `bytes` of payloads. The change feed in the snapshot holds a second copy of the newest payloads.
-fn snapshot_bytes_max(bytes: u64) -> u64 {
-    (bytes + bytes.min(FEED_BYTES_MAX)) * 11 / 10
+fn max_snapshot_bytes(bytes: u64) -> u64 {
+    (bytes + bytes.min(MAX_FEED_BYTES)) * 11 / 10
 }
 
 /// Creates `count` instances, each with a large payload in its history.

@@ -71,12 +71,12 @@ impl StateMachine for Locks {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let folder = tempfile::tempdir()?; // Three nodes in one process, so that one command shows it all.
+    let directory = tempfile::tempdir()?; // Three nodes in one process, so that one command shows it all.
     let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let peers = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").to_string());
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
-        let builder = Node::builder(folder.path().join(id.to_string())).id(id).cluster("locks");
+        let builder = Node::builder(directory.path().join(id.to_string())).id(id).cluster("locks");
         let builder = builder.peers((1..).zip(peers.clone())).listen_on(listener);
         nodes.push(builder.start(Locks::default()).await?);
     }

@@ -35,7 +35,7 @@ pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
 /// Checks that each `path.rs` and `path.rs::function` in backticks exists.
 fn check_names(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     for (number, line) in file.text.lines().enumerate() {
-        // After a split at backticks, every second piece is inline code.
+        // After a split at backticks, every second chunk is inline code.
         for name in line.split('`').skip(1).step_by(2) {
             let (path, function) = name.split_once("::").unwrap_or((name, ""));
             if !path.ends_with(".rs") || path.contains([' ', '*', '{']) {
@@ -76,7 +76,7 @@ fn check_way(tree: &Tree, file: &TextFile, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Whether the file name `name` in a document refers to `path`. It must match the end of `path`, but may omit the folders `crates` and `src`.
+/// Whether the file name `name` in a document refers to `path`. It must match the end of `path`, but may omit the directories `crates` and `src`.
 fn names_file(name: &str, path: &str) -> bool {
     let short: Vec<&str> = path.split('/').filter(|part| *part != "crates" && *part != "src").collect();
     [path, &short.join("/")].iter().any(|path| *path == name || path.ends_with(&format!("/{name}")))

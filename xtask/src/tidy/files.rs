@@ -3,7 +3,7 @@
 use crate::tidy::{Finding, Tree};
 
 /// The maximum size of a file in the repository, in bytes.
-const FILE_BYTES_MAX: u64 = 256 * 1024;
+const MAX_FILE_BYTES: u64 = 256 * 1024;
 
 /// Forbidden path fragments that are valid only on one developer's machine, each with its message.
 const FOREIGN: &[(&str, &str)] = &[
@@ -11,13 +11,13 @@ const FOREIGN: &[(&str, &str)] = &[
     (concat!("/", "root/"), "a path of one machine: use a relative path or a placeholder"),
     (concat!("/", "Users/"), "a path of one machine: use a relative path or a placeholder"),
     (concat!("/", "work/"), "a path of one machine: use a relative path or a placeholder"),
-    (concat!("../", "shared"), "a folder outside of this repository: write the reason in own words"),
+    (concat!("../", "shared"), "a directory outside of this repository: write the reason in own words"),
 ];
 
 pub(crate) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     for (path, size) in &tree.sizes {
-        if *size > FILE_BYTES_MAX {
-            let message = format!("{size} bytes, the limit is {FILE_BYTES_MAX}: generate it, or split it");
+        if *size > MAX_FILE_BYTES {
+            let message = format!("{size} bytes, the limit is {MAX_FILE_BYTES}: generate it, or split it");
             findings.push(Finding::new(path, 0, "file-size", message));
         }
     }
@@ -73,12 +73,12 @@ fn check_registries(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Checks that files in a folder `golden` or `corpus` end with a line end, and that a test of the same crate reads the folder or names the file.
+/// Checks that files in a directory `golden` or `corpus` end with a line end, and that a test of the same crate reads the directory or names the file.
 fn check_golden(tree: &Tree, findings: &mut Vec<Finding>) {
     for file in &tree.files {
         let mut parts: Vec<&str> = file.path.split('/').collect();
         let name = parts.pop().unwrap_or("");
-        let Some(folder) = parts.iter().find(|part| **part == "golden" || **part == "corpus") else {
+        let Some(directory) = parts.iter().find(|part| **part == "golden" || **part == "corpus") else {
             continue;
         };
         if file.path.ends_with(".rs") {
@@ -94,14 +94,14 @@ fn check_golden(tree: &Tree, findings: &mut Vec<Finding>) {
         }
         let referenced = tree.rust().any(|(source, rust)| {
             let named = rust.with_strings.contains(name);
-            let walked = rust.with_strings.contains(&format!("\"{folder}\""))
-                || rust.with_strings.contains(&format!("/{folder}\""))
-                || rust.with_strings.contains(&format!("\"{folder}/"))
-                || rust.with_strings.contains(&format!("/{folder}/"));
+            let walked = rust.with_strings.contains(&format!("\"{directory}\""))
+                || rust.with_strings.contains(&format!("/{directory}\""))
+                || rust.with_strings.contains(&format!("\"{directory}/"))
+                || rust.with_strings.contains(&format!("/{directory}/"));
             named || (walked && (source.crate_name() == file.crate_name() || source.crate_name() == "sim"))
         });
         if !referenced {
-            let message = "no test names this file or reads its folder: add the test or remove the file";
+            let message = "no test names this file or reads its directory: add the test or remove the file";
             findings.push(Finding::new(&file.path, 0, "golden-unused", message));
         }
     }

@@ -37,16 +37,16 @@ fn starts_a_crate(file: &TextFile) -> bool {
 
 /// The module's name and the files that may declare it.
 fn parents(path: &str) -> Option<(&str, Vec<String>)> {
-    let (folder, file) = path.rsplit_once('/')?;
-    let (name, folder) = match file {
+    let (directory, file) = path.rsplit_once('/')?;
+    let (name, directory) = match file {
         "mod.rs" => {
-            let (above, name) = folder.rsplit_once('/')?;
+            let (above, name) = directory.rsplit_once('/')?;
             (name, above)
         }
-        _ => (file.strip_suffix(".rs")?, folder),
+        _ => (file.strip_suffix(".rs")?, directory),
     };
     let mut parents: Vec<String> =
-        ["lib.rs", "main.rs", "mod.rs"].map(|file| format!("{folder}/{file}")).into();
-    parents.push(format!("{folder}.rs"));
+        ["lib.rs", "main.rs", "mod.rs"].map(|file| format!("{directory}/{file}")).into();
+    parents.push(format!("{directory}.rs"));
     Some((name, parents))
 }

@@ -214,7 +214,7 @@ fn check_exports(file: &TextFile, rust: &RustText, findings: &mut Vec<Finding>) 
     let at_home = file.path.ends_with("/lib.rs") || file.path.ends_with("/mod.rs");
     if !at_home && !file.is_test() {
         let message =
-            "export again only from lib.rs (or from the mod.rs of a folder): name the item where it lives";
+            "export again only from lib.rs (or from the mod.rs of a directory): name the item where it lives";
         add(findings, file, rust.lines_with("pub use"), "export", message);
     }
     add(

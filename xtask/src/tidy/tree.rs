@@ -96,11 +96,11 @@ fn git_files(root: &Path) -> Option<Vec<String>> {
     output.status.success().then(|| text.split_terminator('\0').map(str::to_owned).collect())
 }
 
-/// All files below a folder, except those of cargo and git.
+/// All files below a directory, except those of cargo and git.
 fn walk(root: &Path, below: &str) -> Result<Vec<String>> {
-    let folder = root.join(below);
+    let directory = root.join(below);
     let mut paths = Vec::new();
-    for entry in fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))? {
+    for entry in fs::read_dir(&directory).with_context(|| format!("listing {}", directory.display()))? {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else {
             continue;

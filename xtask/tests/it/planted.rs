@@ -21,7 +21,7 @@ fn tidy_tree() -> Vec<(String, String)> {
         ("crates/raft/golden/one.txt".to_owned(), "x\n".to_owned()),
         (
             "crates/raft/tests/it/main.rs".to_owned(),
-            "//! Tests.\nconst FOLDER: &str = \"golden\";\n".to_owned(),
+            "//! Tests.\nconst DIRECTORY: &str = \"golden\";\n".to_owned(),
         ),
     ];
     for room in ["raft", "wal", "quorate"] {
@@ -36,15 +36,15 @@ fn tidy_tree() -> Vec<(String, String)> {
 
 /// Runs tidy on the sample workspace, with the files in `changes` added or replaced.
 fn findings(changes: &[(&str, &str)], exemptions: &[Exemption]) -> Vec<Finding> {
-    let folder = TempDir::new().expect("a temporary folder");
+    let directory = TempDir::new().expect("a temporary directory");
     let mut files = tidy_tree();
     files.extend(changes.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())));
     for (path, text) in files {
-        let path = folder.path().join(path);
-        fs::create_dir_all(path.parent().expect("below the root")).expect("the folder is ours");
-        fs::write(path, text).expect("the folder is ours");
+        let path = directory.path().join(path);
+        fs::create_dir_all(path.parent().expect("below the root")).expect("the directory is ours");
+        fs::write(path, text).expect("the directory is ours");
     }
-    tidy::check(folder.path(), exemptions).expect("the tree can be read")
+    tidy::check(directory.path(), exemptions).expect("the tree can be read")
 }
 
 /// Expects that the files in `changes` cause exactly one finding: of `rule`, at `line`, with `words` in its message.
@@ -160,7 +160,7 @@ fn words_that_have_no_place_in_code() {
 /// Tests may call `Durable::attest`, because they simulate the disk.
 #[test]
 fn a_test_may_say_that_a_write_is_durable() {
-    let tests = "//! Tests.\nconst FOLDER: &str = \"golden\";\nfn a() { Durable::attest(1); }\n";
+    let tests = "//! Tests.\nconst DIRECTORY: &str = \"golden\";\nfn a() { Durable::attest(1); }\n";
     assert_eq!(findings(&[("crates/raft/tests/it/main.rs", tests)], &[]), []);
 }
 
@@ -283,11 +283,11 @@ fn planted_bugs_stand_once_are_tried_and_never_ship() {
 /// of comments or layout does not. `hash --update` writes the new hash into the document.
 #[test]
 fn a_format_document_follows_its_code() {
-    let folder = TempDir::new().expect("a temporary folder");
+    let directory = TempDir::new().expect("a temporary directory");
     let write =
-        |path: &str, text: &str| fs::write(folder.path().join(path), text).expect("the folder is ours");
+        |path: &str, text: &str| fs::write(directory.path().join(path), text).expect("the directory is ours");
     let broken = || {
-        tidy::check(folder.path(), &[])
+        tidy::check(directory.path(), &[])
             .expect("the tree can be read")
             .iter()
             .any(|found| found.rule == "format")
@@ -295,7 +295,7 @@ fn a_format_document_follows_its_code() {
     write("frame.rs", "//! A frame.\nconst MAGIC: &str = \"A\";\n");
     write("format.md", "<!-- describes: frame.rs sha256:0 -->\n");
     assert!(broken());
-    assert!(tidy::docs::print_hashes(folder.path(), true).expect("the folder is ours"));
+    assert!(tidy::docs::print_hashes(directory.path(), true).expect("the directory is ours"));
     assert!(!broken());
     write("frame.rs", "//! A frame!\n\nconst MAGIC: &str =\n    \"A\";\n");
     assert!(!broken(), "comments and layout do not count");

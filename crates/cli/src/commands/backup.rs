@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate::Level;
 use quorate::recovery::RecoveryError;
 use quorate_api::meaning::Exit;
-use quorate_machine::{FEATURE_LEVEL_MAX, snapshot_totals};
+use quorate_machine::{MAX_FEATURE_LEVEL, snapshot_totals};
 use quorate_wal::{LogError, RealDisk, SnapshotFile};
 use serde::Serialize;
 
@@ -68,19 +68,20 @@ pub(crate) async fn create(
         // If the partial file cannot be removed, the next `backup create` with the same file name overwrites it.
         let _ = std::fs::remove_file(&partial);
     })?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(|error| Failure::file(folder, "sync", &error))?;
+    let directory =
+        path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let synced = File::open(directory).and_then(|directory| directory.sync_all());
+    synced.map_err(|error| Failure::file(directory, "sync", &error))?;
     contents.file = path.display().to_string();
     show(&mut context.output, &contents)
 }
 
 /// Runs `backup verify`: checks the whole backup file and prints its summary.
 pub(crate) fn verify(output: &mut Output, path: &Path) -> Result<Exit, Failure> {
-    show(output, &read(path, Level::supported_with(FEATURE_LEVEL_MAX))?)
+    show(output, &read(path, Level::supported_with(MAX_FEATURE_LEVEL))?)
 }
 
-/// Runs `backup restore`: creates the data folder of a new cluster from a backup file.
+/// Runs `backup restore`: creates the data directory of a new cluster from a backup file.
 pub(crate) fn restore(
     output: &mut Output,
     path: &Path,
@@ -91,7 +92,7 @@ pub(crate) fn restore(
         quorate::NodeId::checked(id).ok_or_else(|| Failure::usage(format!("--id {id}: invalid node id")))
     };
     let restored =
-        quorate::recovery::restore(path, data_dir, id.map(checked).transpose()?, FEATURE_LEVEL_MAX);
+        quorate::recovery::restore(path, data_dir, id.map(checked).transpose()?, MAX_FEATURE_LEVEL);
     let restored = restored.map_err(|error| match error {
         RecoveryError::Backup(error) => unusable(&error),
         error @ (RecoveryError::Refused(_)
@@ -155,10 +156,10 @@ async fn download(
 }
 
 /// Reads and checks a whole backup.
-fn read(path: &Path, level_max: Level) -> Result<Contents, Failure> {
+fn read(path: &Path, max_level: Level) -> Result<Contents, Failure> {
     let open = || {
-        let (disk, name) = RealDisk::folder_of(path)?;
-        SnapshotFile::open_backup(&disk, &name, level_max)
+        let (disk, name) = RealDisk::directory_of(path)?;
+        SnapshotFile::open_backup(&disk, &name, max_level)
     };
     let file = open().map_err(|error| unusable(&error))?;
     let (meta, cluster, bytes) = (file.meta().clone(), file.cluster(), file.name().bytes);

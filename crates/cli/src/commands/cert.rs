@@ -1,4 +1,4 @@
-//! `cert` makes the certificates of a cluster: an authority, and a folder for each node and client.
+//! `cert` makes the certificates of a cluster: an authority, and a directory for each node and client.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::stderr::note;
 
-/// Runs `quorate cert`: creates the certificate authority or certificates, and prints each new folder.
+/// Runs `quorate cert`: creates the certificate authority or certificates, and prints each new directory.
 pub(crate) fn cert(output: &mut Output, command: CertCommand) -> Result<Exit, Failure> {
     match command {
         CertCommand::Init { domain, dir } => {
@@ -28,23 +28,23 @@ pub(crate) fn cert(output: &mut Output, command: CertCommand) -> Result<Exit, Fa
             let nodes = nodes.iter().map(|text| node(text)).collect::<Result<Vec<_>, _>>()?;
             let authority = Authority::open(&dir)?;
             for (id, hosts) in nodes {
-                let folder = issue(&authority, &Holder::Node(id), &hosts, days, &dir)?;
-                output.line(&folder.display().to_string())?;
+                let directory = issue(&authority, &Holder::Node(id), &hosts, days, &dir)?;
+                output.line(&directory.display().to_string())?;
             }
             note(
-                "copy each folder to its machine, and start the node with --certs FOLDER; a running node reads new files within seconds",
+                "copy each directory to its machine, and start the node with --certs DIRECTORY; a running node reads new files within seconds",
             );
         }
         CertCommand::Client { name, dir, days } => {
-            let folder = issue(&Authority::open(&dir)?, &Holder::Client(name), &[], days, &dir)?;
-            output.line(&folder.display().to_string())?;
-            note(&format!("next: export QUORATE_CERTS={}", folder.display()));
+            let directory = issue(&Authority::open(&dir)?, &Holder::Client(name), &[], days, &dir)?;
+            output.line(&directory.display().to_string())?;
+            note(&format!("next: export QUORATE_CERTS={}", directory.display()));
         }
     }
     Ok(Exit::Ok)
 }
 
-/// Makes a certificate in a folder of its own: `node-1` or `client-alice`.
+/// Makes a certificate in a directory of its own: `node-1` or `client-alice`.
 pub(crate) fn issue(
     authority: &Authority,
     holder: &Holder,
@@ -52,20 +52,25 @@ pub(crate) fn issue(
     days: u32,
     dir: &Path,
 ) -> Result<PathBuf, Failure> {
-    let folder = dir.join(holder.to_string().replace(' ', "-"));
-    check_renewal(dir, &folder)?;
-    authority.issue(holder, hosts, from_now(Duration::from_secs(u64::from(days) * 24 * 3_600)), &folder)?;
-    Ok(folder)
+    let directory = dir.join(holder.to_string().replace(' ', "-"));
+    check_renewal(dir, &directory)?;
+    authority.issue(
+        holder,
+        hosts,
+        from_now(Duration::from_secs(u64::from(days) * 24 * 3_600)),
+        &directory,
+    )?;
+    Ok(directory)
 }
 
-/// Refuses to replace the files in `folder` unless they come from the CA in `dir`. Only such files can be issued again.
-fn check_renewal(dir: &Path, folder: &Path) -> Result<(), Failure> {
-    let ca = |folder: &Path| std::fs::read_to_string(folder.join("ca.crt")).ok();
-    let is_empty = ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| !folder.join(file).exists());
-    if is_empty || ca(dir).zip(ca(folder)).is_some_and(|(own, found)| own.contains(found.trim())) {
+/// Refuses to replace the files in `directory` unless they come from the CA in `dir`. Only such files can be issued again.
+fn check_renewal(dir: &Path, directory: &Path) -> Result<(), Failure> {
+    let ca = |directory: &Path| std::fs::read_to_string(directory.join("ca.crt")).ok();
+    let is_empty = ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| !directory.join(file).exists());
+    if is_empty || ca(dir).zip(ca(directory)).is_some_and(|(own, found)| own.contains(found.trim())) {
         return Ok(());
     }
-    let what = format!("{} holds files of another CA, which would be overwritten", folder.display());
+    let what = format!("{} holds files of another CA, which would be overwritten", directory.display());
     Err(Failure::new(Exit::Error, what).hint("move that directory away, or choose another one with --dir"))
 }
 

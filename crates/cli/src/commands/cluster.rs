@@ -56,8 +56,8 @@ pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, 
     let (id, peer, endpoints) = (added.id, &add.peer, context.client.endpoint_list());
     let member = endpoints.split(',').next().unwrap_or_default();
     note(&format!(
-        "start the node: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-FOLDER\n\
-         if node {id} has run before, it needs its old data folder; if that folder is lost, add a new node with --replaces {id}"
+        "start the node: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-DIRECTORY\n\
+         if node {id} has run before, it needs its old data directory; if that directory is lost, add a new node with --replaces {id}"
     ));
     Ok(Exit::Ok)
 }

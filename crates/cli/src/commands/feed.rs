@@ -1,11 +1,11 @@
-//! The commands `watch` and `hooks`.
+//! The commands `watch` and `webhooks`.
 
 use quorate_api::feed::{Event, EventFilter, Position};
-use quorate_api::hooks::{HookState, HookStatus, SetHook};
 use quorate_api::meaning::Exit;
+use quorate_api::webhooks::{SetWebhook, WebhookState, WebhookStatus};
 use quorate_client::ClientError;
 
-use crate::args::HookCommand;
+use crate::args::WebhookCommand;
 use crate::commands::instances::change;
 use crate::commands::server::Signals;
 use crate::context::Context;
@@ -91,41 +91,41 @@ fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, Fa
     Ok(EventFilter { machine: Some(machine), id, state })
 }
 
-/// Runs `quorate hooks`: lists, sets, pauses, resumes or deletes webhooks.
-pub(crate) async fn hooks(context: &mut Context, command: HookCommand) -> Result<Exit, Failure> {
+/// Runs `quorate webhooks`: lists, sets, pauses, resumes or deletes webhooks.
+pub(crate) async fn webhooks(context: &mut Context, command: WebhookCommand) -> Result<Exit, Failure> {
     let (name, set) = match command {
-        HookCommand::List => {
-            let list = context.client.hooks().await?;
+        WebhookCommand::List => {
+            let list = context.client.webhooks().await?;
             if !context.output.is_table() {
                 context.output.value(&list)?;
                 return Ok(Exit::Ok);
             }
             let head = ["NAME", "STATE", "LAG", "POSITION", "URL", "ERROR"];
-            context.output.table(&head, list.hooks.iter().map(row).collect())?;
+            context.output.table(&head, list.webhooks.iter().map(row).collect())?;
             return Ok(Exit::Ok);
         }
-        HookCommand::Delete { name } => {
-            let deleted = context.client.delete_hook(&name).await.map_err(Failure::of_write)?;
+        WebhookCommand::Delete { name } => {
+            let deleted = context.client.delete_webhook(&name).await.map_err(Failure::of_write)?;
             return done(context, &format!("{name} is deleted"), &deleted);
         }
-        HookCommand::Set { name, url, of, state, from } => {
-            // Without `--of` and `--state`, an existing hook keeps its filter.
+        WebhookCommand::Set { name, url, of, state, from } => {
+            // Without `--of` and `--state`, an existing webhook keeps its filter.
             let filter = match (of.is_none() && state.is_none(), present(context, &name).await) {
                 (true, Ok(before)) => before.filter,
                 (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
                 _ => filter(of.as_deref(), state)?,
             };
             warn_of_unknown_names(context, &filter).await;
-            (name, SetHook { url, filter, paused: false, from })
+            (name, SetWebhook { url, filter, paused: false, from })
         }
-        HookCommand::Pause { name } => {
-            (name.clone(), SetHook { paused: true, ..present(context, &name).await? })
+        WebhookCommand::Pause { name } => {
+            (name.clone(), SetWebhook { paused: true, ..present(context, &name).await? })
         }
-        HookCommand::Resume { name, from } => {
-            (name.clone(), SetHook { from, ..present(context, &name).await? })
+        WebhookCommand::Resume { name, from } => {
+            (name.clone(), SetWebhook { from, ..present(context, &name).await? })
         }
     };
-    let changed = context.client.set_hook(&name, &set).await.map_err(Failure::of_write)?;
+    let changed = context.client.set_webhook(&name, &set).await.map_err(Failure::of_write)?;
     let what =
         if set.paused { "is paused" } else { "gets all changes from now on, and those that it has missed" };
     done(context, &format!("{name} {what}"), &changed)
@@ -139,31 +139,31 @@ fn done<T: serde::Serialize>(context: &mut Context, text: &str, value: &T) -> Re
     Ok(Exit::Ok)
 }
 
-/// The present settings of a hook.
-async fn present(context: &Context, name: &str) -> Result<SetHook, Failure> {
-    let list = context.client.hooks().await?;
-    let found = list.hooks.into_iter().find(|hook| hook.name == name);
-    let hook = found.ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("there is no hook {name}"))
-            .hint("`quorate hooks list` lists all")
+/// The present settings of a webhook.
+async fn present(context: &Context, name: &str) -> Result<SetWebhook, Failure> {
+    let list = context.client.webhooks().await?;
+    let found = list.webhooks.into_iter().find(|webhook| webhook.name == name);
+    let webhook = found.ok_or_else(|| {
+        Failure::new(Exit::NotFound, format!("there is no webhook {name}"))
+            .hint("`quorate webhooks list` lists all")
     })?;
-    Ok(SetHook { url: hook.url, filter: hook.filter, paused: false, from: None })
+    Ok(SetWebhook { url: webhook.url, filter: webhook.filter, paused: false, from: None })
 }
 
-fn row(hook: &HookStatus) -> Vec<String> {
-    let state = match hook.state {
-        HookState::Active => "active",
-        HookState::Paused => "paused",
-        HookState::Restored => "paused by a restore",
-        HookState::Compacted => "stopped: needs --from",
+fn row(webhook: &WebhookStatus) -> Vec<String> {
+    let state = match webhook.state {
+        WebhookState::Active => "active",
+        WebhookState::Paused => "paused",
+        WebhookState::Restored => "paused by a restore",
+        WebhookState::Compacted => "stopped: needs --from",
     };
-    let error = hook.error.clone().unwrap_or_default();
+    let error = webhook.error.clone().unwrap_or_default();
     vec![
-        hook.name.clone(),
+        webhook.name.clone(),
         state.to_owned(),
-        number(hook.lag),
-        hook.position.to_string(),
-        hook.url.clone(),
+        number(webhook.lag),
+        webhook.position.to_string(),
+        webhook.url.clone(),
         error,
     ]
 }

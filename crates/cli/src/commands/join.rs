@@ -1,7 +1,7 @@
 //! `server --join` asks a member of a running cluster to add this node. This happens once; later the node knows its cluster from its data.
 //!
 //! The process may die after the cluster has added the node and before the node has any data. So the command first writes the node's address to the file
-//! JOINING in the data folder. When the same command runs again, it finds the member with this address in the cluster.
+//! JOINING in the data directory. When the same command runs again, it finds the member with this address in the cluster.
 
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -61,15 +61,15 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
         config.join_as(id, &cluster).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
         return Ok(Listeners { peer: Some(listener), api: None });
     }
-    let understood = Level::supported_with(quorate_machine::FEATURE_LEVEL_MAX);
+    let understood = Level::supported_with(quorate_machine::MAX_FEATURE_LEVEL);
     let peer = told.clone();
     let add = AddMember {
         id,
         peer,
         voter: true,
         replaces: None,
-        feature_level_max: Some(understood.machine.into()),
-        engine_level_max: Some(understood.engine.into()),
+        max_feature_level: Some(understood.machine.into()),
+        max_engine_level: Some(understood.engine.into()),
     };
     write_note(&note_file, &add.peer).map_err(|error| unwritable(config, &error))?;
     let added = match client.add_member(&add).await {
@@ -93,19 +93,19 @@ fn refuse_unfinished(config: &mut ServerConfig, note_file: &Path) -> Result<(), 
     if note_file.exists()
         && config.joined().map_err(|error| Failure::new(Exit::Error, error.to_string()))?.is_none()
     {
-        let folder = config.node.data_dir.display();
+        let directory = config.node.data_dir.display();
         if !config.cluster.members.is_empty() {
             let what = format!(
-                "cluster.members is set, but the data folder {folder} belongs to a node that joined a running cluster with --join"
+                "cluster.members is set, but the data directory {directory} belongs to a node that joined a running cluster with --join"
             );
             return Err(Failure::usage(what).hint(
                 "remove cluster.members from the settings, because the node knows the members from its data; set listen.api and listen.peer instead",
             ));
         }
         // Refuse to start. Without `--join`, this node would create a new cluster, but it may already be a member of the cluster that it tried to join.
-        let what = format!("the data folder {folder} belongs to a node that was joining a cluster");
+        let what = format!("the data directory {directory} belongs to a node that was joining a cluster");
         return Err(Failure::new(Exit::Error, what).hint(
-            "start it with --join and the address of a member, as before, or use another data folder",
+            "start it with --join and the address of a member, as before, or use another data directory",
         ));
     }
     Ok(())
@@ -130,7 +130,7 @@ fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failur
 /// Writes the address of this node to the file JOINING, with an fsync.
 fn write_note(note: &Path, address: &str) -> std::io::Result<()> {
     if let Some(directory) = note.parent() {
-        // Create the data folder with access for its owner only. A normal start of a node uses the same permissions.
+        // Create the data directory with access for its owner only. A normal start of a node uses the same permissions.
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     let mut file = File::create(note)?;

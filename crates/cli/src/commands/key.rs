@@ -75,7 +75,7 @@ pub(crate) fn read(path: &Path) -> Result<SigningKey, Failure> {
     let cannot = |why: String| Failure::usage(format!("{}: {why}", path.display()));
     let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|error| cannot(error.to_string()))?;
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| cannot(error.to_string()))?;
+    file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(|error| cannot(error.to_string()))?;
     SigningKey::read(&text).map_err(cannot)
 }
 
@@ -146,7 +146,7 @@ fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(Str
 /// For how long a signed proposal can be sent, if the user names no time.
 const VALID_FOR: Duration = Duration::from_secs(600);
 /// The maximum size of a key file, in bytes.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::output::{Output, counted, number};
 use crate::stderr::{note, warn};
 
-/// One item that `log inspect` found in the data folder, for the JSON output.
+/// One item that `log inspect` found in the data directory, for the JSON output.
 #[derive(Serialize)]
 struct FoundJson<'a> {
     file: &'a str,
@@ -45,10 +45,11 @@ struct TotalsJson {
     level: u16,
 }
 
-/// Runs `quorate log inspect DIR`: checks the files in a node's data folder and prints the findings. Fails if it finds damage.
+/// Runs `quorate log inspect DIR`: checks the files in a node's data directory and prints the findings. Fails if it finds damage.
 pub(crate) fn inspect_log(output: &mut Output, dir: &Path, entries: bool) -> Result<Exit, Failure> {
-    let folder = data_folder(dir)?;
-    let disk = RealDisk::read_only(&folder).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+    let directory = data_directory(dir)?;
+    let disk =
+        RealDisk::read_only(&directory).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
     let (mut written, mut found) = (Ok(()), Vec::new());
     let mut torn = 0_u64;
     let totals = inspect(&disk, entries, &mut |finding| {
@@ -89,7 +90,7 @@ fn conclude(totals: &Totals, torn: u64) -> Result<Exit, Failure> {
             .hint("use the newer version; this one cannot tell whether anything is damaged"));
     }
     if let Err(too_new) =
-        LevelTooNew::check(totals.level, Level::supported_with(quorate_machine::FEATURE_LEVEL_MAX))
+        LevelTooNew::check(totals.level, Level::supported_with(quorate_machine::MAX_FEATURE_LEVEL))
     {
         warn(&format!("`quorate server` of this version does not start here: {too_new}"));
     }
@@ -141,10 +142,11 @@ impl From<&Totals> for TotalsJson {
     }
 }
 
-/// The data folder of a node. The user may also name the folder of the segments inside of it.
-fn data_folder(dir: &Path) -> Result<PathBuf, Failure> {
-    // A damaged data folder may lack some files, so any one of the files `NODE`, `LOG` and `PEERS` is enough to recognise a data folder.
-    let is_data = |folder: &Path| [IDENTITY, "LOG", "PEERS"].iter().any(|name| folder.join(name).is_file());
+/// The data directory of a node. The user may also name the directory of the segments inside of it.
+fn data_directory(dir: &Path) -> Result<PathBuf, Failure> {
+    // A damaged data directory may lack some files, so any one of the files `NODE`, `LOG` and `PEERS` is enough to recognise a data directory.
+    let is_data =
+        |directory: &Path| [IDENTITY, "LOG", "PEERS"].iter().any(|name| directory.join(name).is_file());
     if is_data(dir) {
         return Ok(dir.to_owned());
     }
@@ -168,5 +170,4 @@ fn data_folder(dir: &Path) -> Result<PathBuf, Failure> {
 /// The file with the identity of a node.
 const IDENTITY: &str = "NODE";
 /// The hint for a node that does not start.
-const REPLACE_HINT: &str =
-    "move this folder aside, and start the node with an empty one: it gets its data from the other members";
+const REPLACE_HINT: &str = "move this directory aside, and start the node with an empty one: it gets its data from the other members";

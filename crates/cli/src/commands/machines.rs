@@ -8,7 +8,7 @@ use quorate_api::definition::MachineSummary;
 use quorate_api::meaning::Exit;
 use quorate_client::DefinitionFormat;
 use quorate_machine::diagram::{self, Counts};
-use quorate_machine::{Definition, Diagnostic, Format, SOURCE_BYTES_MAX};
+use quorate_machine::{Definition, Diagnostic, Format, MAX_SOURCE_BYTES};
 use serde::Serialize;
 
 use crate::args::{CheckArgs, Common, DiagramFormat, OutputFormat};
@@ -243,8 +243,8 @@ impl DefinitionFile {
             return Err(Failure::usage(format!("{name}: the file name must end in .toml or .json")));
         };
         let length = fs::metadata(path).map_err(|error| Failure::file(path, "read", &error))?.len();
-        if length > SOURCE_BYTES_MAX as u64 {
-            let what = format!("{name} has {length} bytes; a definition has at most {SOURCE_BYTES_MAX}");
+        if length > MAX_SOURCE_BYTES as u64 {
+            let what = format!("{name} has {length} bytes; a definition has at most {MAX_SOURCE_BYTES}");
             return Err(Failure::usage(what));
         }
         let bytes = fs::read(path).map_err(|error| Failure::file(path, "read", &error))?;

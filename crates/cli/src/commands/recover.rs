@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::stderr::note;
 
-/// The JSON report that `quorate recover` prints if `--into` is not given. It describes the data folders of the surviving nodes, and the writes that
+/// The JSON report that `quorate recover` prints if `--into` is not given. It describes the data directories of the surviving nodes, and the writes that
 /// a recovery may lose.
 #[derive(Serialize)]
 struct SurveyJson {
@@ -27,11 +27,11 @@ struct SurveyJson {
     loss: String,
     /// Whether it is certain that the recovery loses no write.
     nothing_lost: bool,
-    /// Why no new cluster can be made from these data folders. `None` if the recovery is possible.
+    /// Why no new cluster can be made from these data directories. `None` if the recovery is possible.
     refused: Option<String>,
 }
 
-/// A data folder in the JSON output.
+/// A data directory in the JSON output.
 #[derive(Serialize)]
 struct SurvivorJson {
     directory: String,
@@ -61,9 +61,9 @@ struct RecoveredJson {
     settings: String,
 }
 
-/// Runs `recover DIR...`: shows the state of the data folders, or with `--into` makes a new cluster from them.
+/// Runs `recover DIR...`: shows the state of the data directories, or with `--into` makes a new cluster from them.
 pub(crate) fn recover(output: &mut Output, arguments: &RecoverArgs) -> Result<Exit, Failure> {
-    let survey = Survey::of(&arguments.dirs, quorate_machine::FEATURE_LEVEL_MAX);
+    let survey = Survey::of(&arguments.dirs, quorate_machine::MAX_FEATURE_LEVEL);
     let Some(into) = &arguments.into else { return tell(output, &survey, &arguments.dirs) };
     let named = arguments.give_up.as_deref().unwrap_or_default();
     let give_up = ClusterId::parse(named).ok_or_else(|| {
@@ -73,7 +73,7 @@ pub(crate) fn recover(output: &mut Output, arguments: &RecoverArgs) -> Result<Ex
     let recovered = survey.recover(into, give_up);
     let recovered = recovered.map_err(|error| {
         Failure::new(Exit::Error, error.to_string())
-            .hint("`quorate recover DIR...` shows the state of each folder")
+            .hint("`quorate recover DIR...` shows the state of each directory")
     })?;
     show_cluster(
         output,
@@ -104,14 +104,14 @@ pub(crate) fn show_cluster(
     note(&format!(
         "start it, then add other members, each with an empty data directory:\n  \
          quorate server --config {}\n  quorate server --join HOST:PORT --data-dir EMPTY-DIRECTORY\n\
-         if the cluster uses certificates, also add --certs FOLDER to each command\n\
+         if the cluster uses certificates, also add --certs DIRECTORY to each command\n\
          keep a copy of the settings outside the data directory: the node needs them again if it loses its disk\n{remark}",
         settings.display()
     ));
     Ok(Exit::Ok)
 }
 
-/// Prints the state of each surviving node's data folder. If these folders can still be recovered into a new cluster, also prints the
+/// Prints the state of each surviving node's data directory. If these directories can still be recovered into a new cluster, also prints the
 /// `quorate recover` command for that.
 fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, Failure> {
     let refused = survey.check(None).err().map(|refusal| refusal.to_string());
@@ -135,7 +135,7 @@ fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, 
     }
     if let Some(mark) = survey.mark() {
         note(&format!(
-            "these folders were given up already: cluster {} was created from {}. If that command was interrupted, run the same command again; otherwise it \
+            "these directories were given up already: cluster {} was created from {}. If that command was interrupted, run the same command again; otherwise it \
              changes nothing",
             mark.cluster, mark.founder
         ));
@@ -220,7 +220,7 @@ fn survivor_json(survivor: &Survivor) -> SurvivorJson {
     }
 }
 
-/// Writes the settings for the first node of the new cluster into its data folder.
+/// Writes the settings for the first node of the new cluster into its data directory.
 fn write_settings(recovered: &Recovered) -> Result<PathBuf, Failure> {
     let Recovered { token, node, directory, .. } = recovered;
     let path = directory.join(SETTINGS_FILE);

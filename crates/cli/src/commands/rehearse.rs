@@ -104,7 +104,7 @@ impl Stage<'_> {
             timestamp_ms: self.now_ms,
             actor: self.actor.clone(),
             request_id: None,
-            level: self.registry.feature_level_max(),
+            level: self.registry.max_feature_level(),
         }
     }
 
@@ -134,7 +134,7 @@ impl Stage<'_> {
             let context = self.next_entry();
             self.registry.wake(&context);
             rows.push(self.row(step, "timed out".to_owned()));
-            if rows.len() > ROWS_MAX {
+            if rows.len() > MAX_ROWS {
                 break;
             }
         }
@@ -181,4 +181,4 @@ fn split(steps: &str) -> Vec<&str> {
 
 /// A step that advances the clock (`+30m`) stops firing timeouts when the output has more rows than this.
 /// Without the limit, two states whose timeouts lead to each other could produce almost endless output.
-const ROWS_MAX: usize = 1_000;
+const MAX_ROWS: usize = 1_000;

@@ -23,7 +23,7 @@ const DEFAULT_FILE: &str = "quorate.toml";
 pub(crate) async fn server(common: &Common, arguments: &ServerArgs) -> Result<Exit, Failure> {
     let mut config = load(common, arguments)?;
     start_log(&config.log_level, config.log_format);
-    warn_of_open_folder(&config.node.data_dir);
+    warn_of_open_directory(&config.node.data_dir);
     let mut signals = Signals::new()?;
     let (stop_all, mut all_stop) = oneshot::channel();
     if arguments.attached {
@@ -122,7 +122,7 @@ fn overrides(common: &Common, arguments: &ServerArgs) -> Result<Vec<Override>, F
         ("advertise.peer", "--advertise-peer", arguments.advertise_peer.clone()),
         ("cluster.join", "--join", arguments.join.clone()),
         ("listen.insecure", "--insecure", arguments.insecure.then(|| "true".to_owned())),
-        ("tls.certs", "--certs", common.certs().map(|folder| folder.display().to_string())),
+        ("tls.certs", "--certs", common.certs().map(|directory| directory.display().to_string())),
         ("log.level", "--log-level", arguments.log_level.clone()),
         ("log.format", "--log-format", arguments.log_format.clone()),
     ];
@@ -139,13 +139,14 @@ fn overrides(common: &Common, arguments: &ServerArgs) -> Result<Vec<Override>, F
     free.chain(named).collect()
 }
 
-/// Warns if other users of the machine can change the data folder. A folder that the node creates itself has safe permissions.
-pub(crate) fn warn_of_open_folder(folder: &Path) {
-    let mode = std::fs::metadata(folder).map(|found| found.permissions().mode() & 0o777).unwrap_or_default();
+/// Warns if other users of the machine can change the data directory. A directory that the node creates itself has safe permissions.
+pub(crate) fn warn_of_open_directory(directory: &Path) {
+    let mode =
+        std::fs::metadata(directory).map(|found| found.permissions().mode() & 0o777).unwrap_or_default();
     if mode & 0o022 != 0 {
-        let folder = folder.display();
+        let directory = directory.display();
         warn(&format!(
-            "other users of this machine can change the data folder {folder} (its mode is {mode:04o}): run `chmod 700 {folder}`"
+            "other users of this machine can change the data directory {directory} (its mode is {mode:04o}): run `chmod 700 {directory}`"
         ));
     }
 }

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 
 use crate::args::DevArgs;
 use crate::commands::cert::issue;
-use crate::commands::server::{Signals, environment, invalid, stop_at_once, warn_of_open_folder};
+use crate::commands::server::{Signals, environment, invalid, stop_at_once, warn_of_open_directory};
 use crate::dev::process::{DevNode, Order, State};
 use crate::failure::Failure;
 use crate::output::{Output, counted};
@@ -62,7 +62,7 @@ struct Cluster {
     page: Option<TcpListener>,
     /// Sockets that are bound to the ports of the nodes but do not listen.
     _reserved: Vec<TcpSocket>,
-    /// The file lock that prevents another `quorate dev` from using the data folder.
+    /// The file lock that prevents another `quorate dev` from using the data directory.
     _lock: File,
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn dev(output: &mut Output, arguments: &DevArgs) -> Result<Exit
     check_data(arguments)?;
     // Validate the settings from the environment here, so that an error is reported once (not by each node) and before any file is written.
     ServerConfig::load(None, environment().filter(|(name, _)| is_taken(name)), &[]).map_err(invalid)?;
-    warn_of_open_folder(&arguments.data_dir);
+    warn_of_open_directory(&arguments.data_dir);
     let mut signals = Signals::new()?;
     let begun = Instant::now();
     let mut cluster = start(arguments).await?;
@@ -123,7 +123,7 @@ async fn serve(
     Err(Failure::new(Exit::Error, "no node is left"))
 }
 
-/// Checks that `quorate dev` can use the data folder. Fails if it belongs to a `quorate server`, or to a `dev` cluster of a different size.
+/// Checks that `quorate dev` can use the data directory. Fails if it belongs to a `quorate server`, or to a `dev` cluster of a different size.
 fn check_data(arguments: &DevArgs) -> Result<(), Failure> {
     let dir = &arguments.data_dir;
     if dir.join("NODE").exists() {
@@ -144,9 +144,9 @@ fn node_dir(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("n{id}"))
 }
 
-/// Reserves the ports, writes a settings file for each node, and starts the nodes. Writes no settings if a port or the data folder is in use.
+/// Reserves the ports, writes a settings file for each node, and starts the nodes. Writes no settings if a port or the data directory is in use.
 async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
-    // Check that the highest port is in range before the data folder is created.
+    // Check that the highest port is in range before the data directory is created.
     port(arguments.api_port, arguments.nodes, 2)?;
     let lock = lock(&arguments.data_dir)?;
     wait_for_old_nodes(arguments).await;
@@ -188,26 +188,26 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
     Ok(Cluster { nodes: Arc::new(nodes), console, client, page, _reserved: reserved, _lock: lock })
 }
 
-/// Locks the folder. The system releases the lock when this program ends, however it ends.
+/// Locks the directory. The system releases the lock when this program ends, however it ends.
 fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join("LOCK");
     let file =
         std::fs::create_dir_all(dir).and_then(|()| File::options().create(true).append(true).open(&path));
     let file = file.map_err(|error| Failure::file(&path, "write", &error))?;
     file.try_lock().map_err(|_| {
-        Failure::new(Exit::Error, format!("another `quorate dev` uses the folder {}", dir.display()))
-            .hint("stop it, or choose another folder with --data-dir, and other ports with --api-port")
+        Failure::new(Exit::Error, format!("another `quorate dev` uses the directory {}", dir.display()))
+            .hint("stop it, or choose another directory with --data-dir, and other ports with --api-port")
     })?;
     Ok(file)
 }
 
-/// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data folders, at most for `OLD_NODES_WAIT`.
+/// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data directories, at most for `OLD_NODES_WAIT`.
 async fn wait_for_old_nodes(arguments: &DevArgs) {
     let begun = Instant::now();
-    let folders = (1..=arguments.nodes).map(|id| node_dir(&arguments.data_dir, id));
-    for folder in folders.filter(|folder| folder.exists()) {
+    let directories = (1..=arguments.nodes).map(|id| node_dir(&arguments.data_dir, id));
+    for directory in directories.filter(|directory| directory.exists()) {
         let is_used = || {
-            let locked = RealDisk::open(&folder).and_then(DataDir::open);
+            let locked = RealDisk::open(&directory).and_then(DataDir::open);
             matches!(locked, Err(LogError::InUse))
         };
         while is_used() && begun.elapsed() < OLD_NODES_WAIT {
@@ -216,7 +216,7 @@ async fn wait_for_old_nodes(arguments: &DevArgs) {
     }
 }
 
-/// Writes the settings file for one node's `quorate server` next to its data folder. Returns the path.
+/// Writes the settings file for one node's `quorate server` next to its data directory. Returns the path.
 fn write_settings(
     arguments: &DevArgs,
     id: u64,
@@ -255,7 +255,7 @@ fn write_settings(
 /// The first line of a settings file that `quorate dev` may overwrite.
 const SETTINGS_HEADER: &str = "# `quorate dev` writes this file at each start.";
 
-/// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the folder that contains them.
+/// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the directory that contains them.
 fn certificates(arguments: &DevArgs) -> Result<PathBuf, Failure> {
     let dir = arguments.data_dir.join("certs");
     let authority = if dir.exists() { Authority::open(&dir)? } else { Authority::create(&dir, "dev")? };

@@ -33,12 +33,12 @@ struct Told {
     state: State,
 }
 
-/// Serves the web console until the program ends. Connections beyond [`CONNECTIONS_LEN_MAX`] wait.
+/// Serves the web console until the program ends. Connections beyond [`MAX_CONNECTIONS_LEN`] wait.
 pub(crate) async fn serve(listener: TcpListener, nodes: Nodes) -> std::io::Result<()> {
     // Browsers use HTTP/2 only with TLS, and this server has no TLS.
     let mut protocol = hyper::server::conn::http1::Builder::new();
     protocol.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    let places = Arc::new(Semaphore::new(CONNECTIONS_LEN_MAX));
+    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS_LEN));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         let (stream, _) = listener.accept().await?;
         let (protocol, nodes) = (protocol.clone(), Arc::clone(&nodes));
@@ -52,7 +52,7 @@ pub(crate) async fn serve(listener: TcpListener, nodes: Nodes) -> std::io::Resul
     Ok(())
 }
 
-const CONNECTIONS_LEN_MAX: usize = 256;
+const MAX_CONNECTIONS_LEN: usize = 256;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The path of the web console. The query `?dev` tells its script that this server can kill nodes.

@@ -110,7 +110,7 @@ struct Running {
 /// Sends SIGSTOP to a child, and waits until it has stopped or exited.
 ///
 /// If this program is killed, the system wakes its stopped children, so that they can exit (POSIX, `_exit`, orphaned process groups). It does not wake
-/// a child that stops later, which would then keep its data folder locked.
+/// a child that stops later, which would then keep its data directory locked.
 async fn pause(pid: Pid) -> std::io::Result<()> {
     kill_process(pid, Signal::STOP)?;
     // `NOWAIT` leaves the exit status for `Child::wait`.

@@ -18,7 +18,7 @@ use crate::import::row::Row;
 /// The pause before a failed call is repeated.
 const PAUSE: Duration = Duration::from_millis(250);
 /// The minimum timeout of a request, so that it has time to connect even if the import's own timeout has almost expired.
-const CALL_TIME_MIN: Duration = Duration::from_secs(1);
+const MIN_CALL_TIME: Duration = Duration::from_secs(1);
 
 /// Data shared by all requests of an import: the client, the machine name, the session id and the time of the cluster's last answer.
 #[derive(Debug)]
@@ -147,7 +147,7 @@ impl Session {
     {
         loop {
             // A call to a node that hangs must not outlast the timeout of the whole import.
-            let call_timeout = self.pulse.time_left().max(CALL_TIME_MIN);
+            let call_timeout = self.pulse.time_left().max(MIN_CALL_TIME);
             let error = match call(self.client.within(call_timeout)).await {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(error) => error,
@@ -196,7 +196,7 @@ impl Pulse {
 
     fn beat(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.last_answer_ms.fetch_max(now, Ordering::Relaxed);
+        self.last_answer_ms.max_fetch(now, Ordering::Relaxed);
     }
 
     fn miss(&self, error: &ClientError) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use quorate_machine::Hash;
 
 /// The maximum number of instance ids that an import remembers to avoid duplicate creation requests. This many ids take about 64 MiB of memory.
-const IDS_LEN_MAX: usize = 2_000_000;
+const MAX_IDS_LEN: usize = 2_000_000;
 
 /// The instance ids that an import has seen, so that it sends only one creation for each id.
 /// The set is cleared when it is full; for a given file, that always happens at the same row.
@@ -14,17 +14,17 @@ const IDS_LEN_MAX: usize = 2_000_000;
 pub(crate) struct KnownIds {
     /// The first 128 bits of the SHA-256 hash of each instance id. A collision is practically impossible.
     ids: HashSet<[u8; 16]>,
-    len_max: usize,
+    max_len: usize,
     forgotten: bool,
 }
 
 impl KnownIds {
     pub(crate) fn new() -> KnownIds {
-        KnownIds::with_len_max(IDS_LEN_MAX)
+        KnownIds::max_with_len(MAX_IDS_LEN)
     }
 
-    fn with_len_max(len_max: usize) -> KnownIds {
-        KnownIds { ids: HashSet::new(), len_max, forgotten: false }
+    fn max_with_len(max_len: usize) -> KnownIds {
+        KnownIds { ids: HashSet::new(), max_len, forgotten: false }
     }
 
     /// Adds an id. True if it is new.
@@ -33,7 +33,7 @@ impl KnownIds {
         if self.ids.contains(&short) {
             return false;
         }
-        if self.ids.len() >= self.len_max {
+        if self.ids.len() >= self.max_len {
             self.ids.clear();
             self.forgotten = true;
         }
@@ -47,7 +47,7 @@ impl KnownIds {
 
     /// The number of distinct instance ids that the import has seen. If there were too many ids to remember, the result is only a lower bound.
     pub(crate) fn len(&self) -> u64 {
-        if self.forgotten { self.len_max as u64 } else { self.ids.len() as u64 }
+        if self.forgotten { self.max_len as u64 } else { self.ids.len() as u64 }
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn an_id_is_new_once_until_the_bound_is_reached() {
-        let mut known = KnownIds::with_len_max(2);
+        let mut known = KnownIds::max_with_len(2);
         let new = ["a", "b", "a", "c", "c", "a"].map(|id| known.insert(id));
         assert_eq!(new, [true, true, false, true, false, true]);
         assert!(known.has_forgotten());

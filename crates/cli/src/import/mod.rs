@@ -37,9 +37,9 @@ use crate::stderr::{note, warn};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The retry policy of an import: unlimited attempts, because `--timeout` limits the time without an answer.
 const PATIENT: RetryPolicy = RetryPolicy {
-    attempts_max: u32::MAX,
+    max_attempts: u32::MAX,
     delay_base: Duration::from_millis(20),
-    delay_max: Duration::from_millis(500),
+    max_delay: Duration::from_millis(500),
 };
 
 /// Runs `import FILE --machine M`: checks all rows of the file, then proposes them.
@@ -120,8 +120,8 @@ async fn propose_all(
     let begun_at = session.committed().await;
     let mut rejected = RejectedFile::new(&source.path, arguments.rejected.clone(), &columns)?;
     progress.start(report.rows);
-    let inflight_max = usize::try_from(arguments.inflight).unwrap_or(usize::MAX);
-    let mut runner = Runner::new(session, begun_at, inflight_max, &mut report.counts, &mut rejected);
+    let max_inflight = usize::try_from(arguments.inflight).unwrap_or(usize::MAX);
+    let mut runner = Runner::new(session, begun_at, max_inflight, &mut report.counts, &mut rejected);
     let ran = runner.run(source, &mut progress).await;
     let answered = runner.answered();
     drop(runner);

@@ -52,12 +52,12 @@ impl Parts {
         let most = |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
         let most = data.iter().flatten().map(most).sum::<Option<usize>>();
         if let Some(data) = &data
-            && most.is_none_or(|bytes| bytes > quorate_machine::DATA_BYTES_MAX)
+            && most.is_none_or(|bytes| bytes > quorate_machine::MAX_DATA_BYTES)
         {
             let bytes = serde_json::to_string(data).map_err(|error| error.to_string())?.len();
-            if bytes > quorate_machine::DATA_BYTES_MAX {
-                let bytes_max = quorate_machine::DATA_BYTES_MAX;
-                return Err(format!("the data has {bytes} bytes, the limit is {bytes_max}"));
+            if bytes > quorate_machine::MAX_DATA_BYTES {
+                let max_bytes = quorate_machine::MAX_DATA_BYTES;
+                return Err(format!("the data has {bytes} bytes, the limit is {max_bytes}"));
             }
         }
         let some = |text: String| (!text.is_empty()).then_some(text);
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn the_size_of_the_data_is_that_of_its_json() {
         let fits = |text: &str| {
-            let data = [("k".to_owned(), text.repeat(quorate_machine::DATA_BYTES_MAX / 6).into())]
+            let data = [("k".to_owned(), text.repeat(quorate_machine::MAX_DATA_BYTES / 6).into())]
                 .into_iter()
                 .collect();
             Parts { id: "a".to_owned(), event: "go".to_owned(), to: String::new(), data }.check().is_ok()

@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_api::batch::LineOutcome;
 use quorate_api::meaning::Exit;
 use quorate_api::outcome::RejectionCode;
-use quorate_client::BATCH_LEN_MAX;
+use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
 
 use crate::failure::Failure;
@@ -28,7 +28,7 @@ use crate::import::source::Source;
 use crate::import::window::Window;
 
 /// A batch takes no more rows when it has this size, in bytes (see `Row::weight`).
-const BATCH_BYTES_MAX: usize = 2 << 20;
+const MAX_BATCH_BYTES: usize = 2 << 20;
 /// The interval between two updates of the progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
@@ -37,7 +37,7 @@ pub(crate) struct Runner<'a> {
     session: Arc<Session>,
     /// The commit index at the start of this import. A reply with a log index at or below it is a stored reply from an earlier import.
     begun_at: u64,
-    inflight_max: usize,
+    max_inflight: usize,
     counts: &'a mut Counts,
     rejected: &'a mut RejectedFile,
     window: Window<RejectedRow>,
@@ -45,7 +45,7 @@ pub(crate) struct Runner<'a> {
     /// The import sends only one row at a time for each instance. This map holds the rows that wait for their turn, by instance id. An id is in the
     /// map while one of its rows is in `ready` or in flight.
     ///
-    /// Invariant: the map has at most `inflight_max` ids.
+    /// Invariant: the map has at most `max_inflight` ids.
     lanes: HashMap<String, VecDeque<Row>>,
     /// The rows for the next batch: at most one of each id.
     ready: VecDeque<Row>,
@@ -59,14 +59,14 @@ impl<'a> Runner<'a> {
     pub(crate) fn new(
         session: Arc<Session>,
         begun_at: u64,
-        inflight_max: usize,
+        max_inflight: usize,
         counts: &'a mut Counts,
         rejected: &'a mut RejectedFile,
     ) -> Runner<'a> {
         Runner {
             session,
             begun_at,
-            inflight_max,
+            max_inflight,
             counts,
             rejected,
             window: Window::new(),
@@ -87,7 +87,7 @@ impl<'a> Runner<'a> {
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
         loop {
             while !self.window.is_full()
-                && self.lanes.len() < self.inflight_max
+                && self.lanes.len() < self.max_inflight
                 && let Some(row) = rows.next_row()?
             {
                 self.admit(row);
@@ -130,14 +130,14 @@ impl<'a> Runner<'a> {
 
     /// Takes rows of the imported file from the queue `ready`, and sends them to the cluster in batches.
     fn start(&mut self) {
-        // Limit a batch to half of `inflight_max`, so that the cluster can work on one batch while this program prepares the next.
+        // Limit a batch to half of `max_inflight`, so that the cluster can work on one batch while this program prepares the next.
         // Also limit the number of batches in flight: waiting rows then form a few large batches, which cost less than many small ones.
-        let len_max = self.inflight_max.div_ceil(2).min(BATCH_LEN_MAX);
+        let max_len = self.max_inflight.div_ceil(2).min(MAX_BATCH_LEN);
         let acknowledged = self.window.acknowledged();
-        while !self.ready.is_empty() && self.running.len() < self.inflight_max.div_ceil(len_max) {
+        while !self.ready.is_empty() && self.running.len() < self.max_inflight.div_ceil(max_len) {
             let (mut rows, mut lines, mut bytes) = (Vec::new(), Vec::new(), 0);
-            while rows.len() < len_max
-                && bytes < BATCH_BYTES_MAX
+            while rows.len() < max_len
+                && bytes < MAX_BATCH_BYTES
                 && let Some(mut row) = self.ready.pop_front()
             {
                 bytes += row.weight();

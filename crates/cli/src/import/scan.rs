@@ -10,7 +10,7 @@ use crate::import::source::Source;
 
 /// An import counts the rows of its file for each event name and for each target state. Each of these two maps holds at most this many names. Further
 /// names are not counted.
-const NAMES_MAX: usize = 1000;
+const MAX_NAMES: usize = 1000;
 
 /// The result of the first pass of an import, which checks and counts the rows.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ fn count(names: &mut BTreeMap<String, u64>, name: Option<String>) {
     let Some(name) = name else { return };
     if let Some(rows) = names.get_mut(&name) {
         *rows += 1;
-    } else if names.len() < NAMES_MAX {
+    } else if names.len() < MAX_NAMES {
         names.insert(name, 1);
     }
 }
@@ -75,8 +75,8 @@ mod tests {
     /// A user may continue an import with a newer version of Quorate. With another session id, that version would apply the first rows again.
     #[test]
     fn the_session_id_of_a_file_never_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rows.csv");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("rows.csv");
         std::fs::write(&path, "id,event\n1,open\n").unwrap();
         let found = scan(&Source::open(&path).unwrap(), "door", &mut Progress::check(0)).unwrap();
         assert_eq!(found.session, 0xbe75d00b0e682df1f52c31098b5622d7);

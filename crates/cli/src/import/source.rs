@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::import::row::{Parts, Row};
 
 /// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the file into one cell.
-pub(crate) const ROW_BYTES_MAX: u64 = 1024 * 1024;
+pub(crate) const MAX_ROW_BYTES: u64 = 1024 * 1024;
 /// The initial capacity of the buffer for a row, in bytes.
 const ROW_BYTES_ORDINARY: usize = 256;
 /// The size of a read from the file, in bytes.
@@ -151,8 +151,8 @@ impl Rows {
 
 impl Read for Metered {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.since_row.get() > ROW_BYTES_MAX {
-            let why = format!("one row is longer than {ROW_BYTES_MAX} bytes: is a quote not closed?");
+        if self.since_row.get() > MAX_ROW_BYTES {
+            let why = format!("one row is longer than {MAX_ROW_BYTES} bytes: is a quote not closed?");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let count = self.file.read(buffer)?;
@@ -274,15 +274,15 @@ fn read_failure(path: &Path, line: u64, error: csv::Error) -> Failure {
 fn next_jsonl(path: &Path, reader: &mut BufReader<Metered>, line: &mut u64) -> Result<Found, Failure> {
     loop {
         let mut bytes = Vec::new();
-        let mut bounded = reader.by_ref().take(ROW_BYTES_MAX + 1);
+        let mut bounded = reader.by_ref().take(MAX_ROW_BYTES + 1);
         bounded.read_until(b'\n', &mut bytes).map_err(|error| Failure::file(path, "read", &error))?;
         reader.get_ref().since_row.set(0);
         if bytes.is_empty() {
             return Ok(None);
         }
         *line += 1;
-        if bytes.len() as u64 > ROW_BYTES_MAX {
-            return Err(wrong(path, *line, &format!("the line is longer than {ROW_BYTES_MAX} bytes")));
+        if bytes.len() as u64 > MAX_ROW_BYTES {
+            return Err(wrong(path, *line, &format!("the line is longer than {MAX_ROW_BYTES} bytes")));
         }
         let text = std::str::from_utf8(&bytes).map_err(|_| wrong(path, *line, "the line is not UTF-8"))?;
         let text = text.strip_prefix('\u{feff}').filter(|_| *line == 1).unwrap_or(text).trim();

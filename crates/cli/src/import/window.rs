@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 
 /// The maximum total size of the rows that an import reads ahead, in bytes (see `Row::weight`).
-const WINDOW_BYTES_MAX: usize = 32 * 1024 * 1024;
+const MAX_WINDOW_BYTES: usize = 32 * 1024 * 1024;
 /// The maximum number of rows that an import reads ahead, counted from the oldest row that the cluster has not answered yet.
-const WINDOW_ROWS_MAX: usize = 24_576;
+const MAX_WINDOW_ROWS: usize = 24_576;
 /// The number of most recently answered rows whose replies the cluster must keep, so that a repeated import reports the same counts.
-/// A row has up to two replies, so `2 * (KEPT_ROWS + WINDOW_ROWS_MAX)` must stay below a session's limit of 262,144 replies.
+/// A row has up to two replies, so `2 * (KEPT_ROWS + MAX_WINDOW_ROWS)` must stay below a session's limit of 262,144 replies.
 const KEPT_ROWS: u64 = 100_000;
 
 /// The sliding window of an import: it spans from the first unanswered row to the last row read. `T` holds the details of a rejected row.
@@ -34,7 +34,7 @@ impl<T> Window<T> {
 
     /// Whether the import has reached its read-ahead limit, in rows or in bytes.
     pub(crate) fn is_full(&self) -> bool {
-        !self.slots.is_empty() && (self.bytes >= WINDOW_BYTES_MAX || self.slots.len() >= WINDOW_ROWS_MAX)
+        !self.slots.is_empty() && (self.bytes >= MAX_WINDOW_BYTES || self.slots.len() >= MAX_WINDOW_ROWS)
     }
 
     /// Records that the import has read the next row of the file. The row's size, `bytes`, counts towards the read-ahead limit.
@@ -75,7 +75,7 @@ impl<T> Window<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::{KEPT_ROWS, WINDOW_BYTES_MAX, WINDOW_ROWS_MAX, Window};
+    use super::{KEPT_ROWS, MAX_WINDOW_BYTES, MAX_WINDOW_ROWS, Window};
 
     #[test]
     fn rows_answered_out_of_order_are_told_in_order() {
@@ -90,14 +90,14 @@ mod tests {
     #[test]
     fn the_window_is_bounded_in_rows_and_in_bytes_and_opens_again() {
         let mut window = Window::<()>::new();
-        (0..WINDOW_ROWS_MAX).for_each(|_| window.admit(1));
+        (0..MAX_WINDOW_ROWS).for_each(|_| window.admit(1));
         assert!(window.is_full());
         window.answer(2, None);
         assert!(window.is_full(), "the first row still runs");
         window.answer(1, None);
         assert!(!window.is_full());
         let mut window = Window::<()>::new();
-        window.admit(WINDOW_BYTES_MAX);
+        window.admit(MAX_WINDOW_BYTES);
         assert!(window.is_full());
         window.answer(1, None);
         assert!(!window.is_full());
@@ -111,6 +111,6 @@ mod tests {
             window.answer(number, None);
         }
         assert_eq!(window.acknowledged(), 6);
-        assert!((KEPT_ROWS + WINDOW_ROWS_MAX as u64) * 2 < 262_144);
+        assert!((KEPT_ROWS + MAX_WINDOW_ROWS as u64) * 2 < 262_144);
     }
 }

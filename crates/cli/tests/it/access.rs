@@ -10,13 +10,13 @@ use crate::cluster::Dev;
 use crate::deploy::status;
 use crate::recover::Server;
 
-/// Runs the program with a token against one node. The folder `ca` has only the certificate of the authority.
+/// Runs the program with a token against one node. The directory `ca` has only the certificate of the authority.
 fn with_token(token: &str, endpoint: &str, ca: &str, arguments: &[&str]) -> Run {
     let arguments = [&["--endpoint", endpoint, "--certs", ca], arguments].concat();
     Run::of(&program(&arguments).env("QUORATE_TOKEN", token).output().expect("the program runs"))
 }
 
-/// A folder with only the certificate of the authority.
+/// A directory with only the certificate of the authority.
 fn ca_alone(certs: &Path) -> String {
     let ca = certs.join("ca-alone");
     std::fs::create_dir(&ca).expect("it is new");
@@ -76,7 +76,7 @@ fn a_node_without_a_leader_shows_a_certificate_its_status_but_no_data() {
         format!("{{ id = {id}, peer = \"{}\" }}", socket.local_addr().expect("it is bound"))
     });
     let settings = format!("[cluster]\ntoken = \"t\"\nmembers = [{}]\n", members.join(", "));
-    std::fs::write(at("quorate.toml"), settings).expect("the folder is writable");
+    std::fs::write(at("quorate.toml"), settings).expect("the directory is writable");
     let (config, data, own) = (at("quorate.toml"), at("data"), at("certs/node-1"));
     let server = Server::start(&["--config", &config, "--id", "1", "--data-dir", &data, "--certs", &own]);
     let get = |client: &str, path| status(server.address(), Path::new(&at(client)), path);
@@ -89,9 +89,9 @@ fn a_node_without_a_leader_shows_a_certificate_its_status_but_no_data() {
     }
 }
 
-/// All files below this folder, with their content.
+/// All files below this directory, with their content.
 fn files(dir: &Path, found: &mut Vec<(String, Vec<u8>)>) {
-    for entry in std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path()) {
+    for entry in std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path()) {
         if entry.is_dir() {
             files(&entry, found);
         } else {

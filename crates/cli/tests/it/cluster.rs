@@ -66,7 +66,7 @@ impl Dev {
             let same = |member: &serde_json::Value| {
                 member["last"] == members[0]["last"]
                     && member["applied"] == member["last"]
-                    && member["feature_level"] == quorate_machine::FEATURE_LEVEL_MAX
+                    && member["feature_level"] == quorate_machine::MAX_FEATURE_LEVEL
             };
             if status["failed"].as_array().is_some_and(Vec::is_empty) && members.iter().all(same) {
                 return;

@@ -16,7 +16,7 @@ fn file(name: &str) -> String {
     std::fs::read_to_string(path).expect("the file is part of the project")
 }
 
-/// Makes the certificates of the nodes 1 to 3, each in a folder `node-ID`.
+/// Makes the certificates of the nodes 1 to 3, each in a directory `node-ID`.
 fn certificates(dir: &Path) -> String {
     let certs = dir.join("certs").to_string_lossy().into_owned();
     quorate(&["cert", "init", "--dir", &certs]).check(0, &[]);
@@ -96,7 +96,7 @@ fn each_pod_starts_the_node_that_its_secret_names() {
     for id in 1..=set["replicas"].as_i64().expect("a number") {
         let name = format!("quorate-{}", id - 1);
         assert_eq!(text(&named(&pod["volumes"], &name)["secret"]["secretName"]), name);
-        // Imitate the pod's Kubernetes Secret with a folder that contains the node's certificates and `quorate.toml`.
+        // Imitate the pod's Kubernetes Secret with a directory that contains the node's certificates and `quorate.toml`.
         let secret = format!("{certs}/node-{id}");
         write(Path::new(&secret), "quorate.toml", file("kubernetes/quorate.toml"));
         let here = |value: &Yaml| text(value).replace("$(POD_NAME)", &name).replace(mounted(&name), &secret);
@@ -149,7 +149,7 @@ fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image
 
 /// The status of the answer to `GET path` over TLS.
 pub(crate) fn status(address: &str, certs: &Path, path: &str) -> String {
-    let config = ClientTls::open(certs).expect("the folder is whole").config();
+    let config = ClientTls::open(certs).expect("the directory is whole").config();
     let name = "127.0.0.1".try_into().expect("an address");
     let mut tls = rustls::ClientConnection::new(Arc::new(config), name).expect("the settings fit");
     let mut connection = TcpStream::connect(address).expect("the node listens");

@@ -109,14 +109,14 @@ fn other_pages_cannot_kill_nodes() {
 
 /// Regression test: a second `quorate dev` wrote its ports into the settings of the running cluster. Restarted nodes then did not find their peers.
 #[test]
-fn a_second_cluster_in_the_same_folder_changes_nothing() {
+fn a_second_cluster_in_the_same_directory_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_dev, _) = start(dir.path());
     let settings = || std::fs::read_to_string(dir.path().join("n1.toml")).expect("the settings");
     let before = settings();
-    let folder = dir.path().to_string_lossy().into_owned();
-    let second = quorate(&["dev", "--api-port", "0", "--data-dir", &folder]);
-    second.check(1, &["err:another `quorate dev` uses the folder", "err:--data-dir"]);
+    let directory = dir.path().to_string_lossy().into_owned();
+    let second = quorate(&["dev", "--api-port", "0", "--data-dir", &directory]);
+    second.check(1, &["err:another `quorate dev` uses the directory", "err:--data-dir"]);
     assert_eq!(settings(), before);
 }
 
@@ -175,13 +175,13 @@ fn a_paused_node_holds_neither_its_readers_nor_the_end_of_the_cluster() {
     assert_eq!(dev.end("-TERM"), Some(0));
 }
 
-/// Regression test: `quorate dev` with an invalid port failed, but created the data folder.
+/// Regression test: `quorate dev` with an invalid port failed, but created the data directory.
 #[test]
-fn a_wrong_port_leaves_no_folder() {
+fn a_wrong_port_leaves_no_directory() {
     let dir = tempfile::tempdir().expect("a directory");
-    let folder = dir.path().join("data");
-    let data = folder.to_string_lossy().into_owned();
+    let directory = dir.path().join("data");
+    let data = directory.to_string_lossy().into_owned();
     quorate(&["dev", "--nodes", "9", "--api-port", "65530", "--data-dir", &data])
         .check(2, &["err:leaves no ports"]);
-    assert!(!folder.exists());
+    assert!(!directory.exists());
 }

@@ -89,7 +89,7 @@ fn masked(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Replaces the timestamps and log indices in a piece of JSON by `#`.
+/// Replaces the timestamps and log indices in a chunk of JSON by `#`.
 fn without_numbers_of_json(word: &str) -> String {
     let mut word = word.to_owned();
     for name in ["\"created_ms\":", "\"since_ms\":", "\"changed_ms\":", "\"index\":"] {
@@ -104,11 +104,11 @@ fn without_numbers_of_json(word: &str) -> String {
 /// Runs a shell script in `dir`, with the binary under test in its `PATH`.
 fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
     let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
-    let folder = program.parent().expect("the program lies in a folder").to_string_lossy();
+    let directory = program.parent().expect("the program lies in a directory").to_string_lossy();
     let output = Command::new("sh")
         .args(["-c", script])
         .env_clear()
-        .env("PATH", format!("{folder}:/usr/bin:/bin"))
+        .env("PATH", format!("{directory}:/usr/bin:/bin"))
         .env("QUORATE_ENDPOINTS", endpoints)
         .env("QUORATE_TIMEOUT", COMMAND_TIMEOUT)
         .current_dir(dir)

@@ -284,9 +284,9 @@ fn rejected_rows_go_where_the_user_says_or_nothing_is_proposed() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,stop\n");
-    let bad = dir.path().join("no/such/folder.csv").to_string_lossy().into_owned();
+    let bad = dir.path().join("no/such/directory.csv").to_string_lossy().into_owned();
     dev.run(&["import", &file, "--machine", "lifecycle", "--rejected", &bad])
-        .check(1, &["err:cannot write", "err:folder.csv"]);
+        .check(1, &["err:cannot write", "err:directory.csv"]);
     assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 0);
     let good = dir.path().join("rejected.csv").to_string_lossy().into_owned();
     dev.run(&["import", &file, "--machine", "lifecycle", "--rejected", &good])

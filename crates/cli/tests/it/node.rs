@@ -37,7 +37,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     );
     why.check(i32::from(!findings.is_empty()), &["out:\"leader\": 1"]);
 
-    // A second server with the same data folder does not start.
+    // A second server with the same data directory does not start.
     let second = ["server", "--config", &file, "--listen-api", "127.0.0.1:0"];
     quorate(&second).check(1, &[&format!("err:{data}"), "err:in use"]);
 
@@ -353,7 +353,7 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
         dev.run(&["propose", "lifecycle/a", event]).check(0, &[]);
     }
     drop(first);
-    std::fs::remove_dir_all(&data).expect("the folder is free");
+    std::fs::remove_dir_all(&data).expect("the directory is free");
     let (_second, told) = server_says(&[&join[..], &["--listen-peer", peer]].concat(), "clients http://");
     assert!(told.iter().any(|line| line.contains("node 2 of cluster")), "{told:#?}");
     dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);

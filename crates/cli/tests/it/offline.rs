@@ -272,10 +272,10 @@ fn colours_are_for_terminals_only() {
     assert!(!run.stderr.contains('\u{1b}'), "{run:#?}");
 }
 
-/// Regression test: there was no warning if every user could change the data folder (Q21).
+/// Regression test: there was no warning if every user could change the data directory (Q21).
 #[cfg(unix)]
 #[test]
-fn a_data_folder_that_others_can_change_is_told() {
+fn a_data_directory_that_others_can_change_is_told() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_string_lossy().into_owned();
@@ -323,11 +323,11 @@ fn rejected_rows_never_replace_the_imported_file() {
     assert_eq!(std::fs::read_to_string(&import).expect("read"), "id,event\na,start\n");
 }
 
-/// Regression test: if the present filter could not be read, `hooks set` replaced it by an empty filter, and the hook got all changes.
+/// Regression test: if the present filter could not be read, `webhooks set` replaced it by an empty filter, and the webhook got all changes.
 #[test]
-fn a_hook_is_not_changed_if_its_filter_cannot_be_read() {
+fn a_webhook_is_not_changed_if_its_filter_cannot_be_read() {
     let (address, requests) = hanging_node();
-    quorate(&["--endpoint", &address, "--timeout", "1s", "hooks", "set", "mail", "http://localhost/mail"])
+    quorate(&["--endpoint", &address, "--timeout", "1s", "webhooks", "set", "mail", "http://localhost/mail"])
         .check(6, &[]);
     let requests = requests.lock().expect("no panic holds it").clone();
     assert!(requests.iter().all(|line| line.starts_with("GET ")), "{requests:#?}");

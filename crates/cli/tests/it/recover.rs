@@ -75,7 +75,7 @@ impl Drop for Server {
 
 /// The lines on stderr. A thread reads them all the time, so that the program never waits.
 fn lines(stderr: ChildStderr) -> mpsc::Receiver<String> {
-    let (sender, lines) = mpsc::sync_channel(LINES_MAX);
+    let (sender, lines) = mpsc::sync_channel(MAX_LINES);
     std::thread::spawn(move || {
         let told = BufReader::new(stderr).lines().map_while(Result::ok);
         told.map(|line| sender.send(line)).take_while(Result::is_ok).for_each(drop);
@@ -129,7 +129,7 @@ fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_
     assert_eq!(again.check(0, &[]).stdout, made.stdout, "the same call again changes nothing");
     quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old]).check(1, &["err:GIVEN-UP"]);
     quorate(&["recover", &n1]).check(0, &["out:given up", "err:given up already"]);
-    // After the recovery, a node refuses to start with the old data folder.
+    // After the recovery, a node refuses to start with the old data directory.
     let zombie = ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];
     quorate(&zombie).check(1, &["err:was given up", "err:--join"]);
 
@@ -156,7 +156,7 @@ fn a_survivor_becomes_a_new_cluster_with_all_that_it_held_and_the_old_one_never_
     first.run(&["create", "lifecycle/d"]).check(0, &["out:Init"]);
 }
 
-/// Checks that `recover` refuses invalid input, such as the wrong cluster id, an existing target folder or damaged data.
+/// Checks that `recover` refuses invalid input, such as the wrong cluster id, an existing target directory or damaged data.
 fn refused(survivor: &str, new: &str, old: &str) {
     let other = "00000000000000000000000000000000";
     quorate(&["recover", survivor, "--into", new]).check(2, &["err:--give-up"]);
@@ -169,9 +169,9 @@ fn refused(survivor: &str, new: &str, old: &str) {
     quorate(&["recover", survivor, "/does/not/exist"]).check(1, &["err:no such directory"]);
     let copy = format!("{survivor}-copy");
     let copied = Command::new("cp").args(["-r", survivor, &copy]).status().expect("cp runs");
-    assert!(copied.success(), "the folder was not copied");
-    quorate(&["recover", survivor, &copy]).check(1, &["err:two of the folders are of node 1"]);
-    // Flip one bit in a log entry. `recover` must then report the data folder as damaged, and fail.
+    assert!(copied.success(), "the directory was not copied");
+    quorate(&["recover", survivor, &copy]).check(1, &["err:two of the directories are of node 1"]);
+    // Flip one bit in a log entry. `recover` must then report the data directory as damaged, and fail.
     let segment = format!("{copy}/wal/0000000000000001.seg");
     let mut bytes = std::fs::read(&segment).expect("the segment is there");
     let word = b"lifecycle";
@@ -202,4 +202,4 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
 }
 
 /// The capacity of the queue of stderr lines: more than a node writes during a test.
-const LINES_MAX: usize = 10_000;
+const MAX_LINES: usize = 10_000;

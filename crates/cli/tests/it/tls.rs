@@ -34,7 +34,7 @@ fn a_node_with_certificates_answers_only_clients_that_show_a_valid_one() {
     let waits_briefly = "timeouts.header=3s";
     let server = Server::start(&["--data-dir", &data, "--certs", &own, "--set", waits_briefly]);
     server.until(|line| line.contains("every client certificate can do everything"));
-    let with = |folder: &str| server.run(&["--certs", folder, "create", "lifecycle/a"]);
+    let with = |directory: &str| server.run(&["--certs", directory, "create", "lifecycle/a"]);
     with(&format!("{certs}/client-alice")).check(0, &["out:Init"]);
     with(&format!("{other}/client-alice")).check(6, &["err:has not signed the certificate"]);
     std::fs::remove_file(format!("{certs}/client-alice/tls.crt")).expect("it is there");

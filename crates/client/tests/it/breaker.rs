@@ -8,9 +8,9 @@ use quorate_client::{Breaker, BreakerPolicy};
 /// `ok`, `fail`, `enter` (allowed) or `refused`. `expected` has the state after each step.
 fn check(script: &str, expected: &str) {
     let policy = BreakerPolicy {
-        failures_max: 2,
+        max_failures: 2,
         open_time_base: Duration::from_millis(100),
-        open_time_max: Duration::from_millis(300),
+        max_open_time: Duration::from_millis(300),
     };
     let mut breaker = Breaker::new(policy);
     let mut told = Vec::new();

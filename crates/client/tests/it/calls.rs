@@ -41,10 +41,10 @@ const SILENCE: Duration = Duration::from_secs(3);
 fn config_of(addresses: &[SocketAddr]) -> ClientConfig {
     let endpoints =
         addresses.iter().map(|address| Endpoint::parse(&address.to_string()).expect("an address"));
-    let retry = RetryPolicy { attempts_max: 3, delay_base: Duration::ZERO, delay_max: Duration::ZERO };
+    let retry = RetryPolicy { max_attempts: 3, delay_base: Duration::ZERO, max_delay: Duration::ZERO };
     let mut config = ClientConfig { retry, ..ClientConfig::new(endpoints.collect()) };
     config.request_timeout = BOUND;
-    config.answer_bytes_max = 1024;
+    config.max_answer_bytes = 1024;
     config.generate_keys = false;
     config
 }
@@ -229,9 +229,9 @@ async fn a_call_ends_when_its_own_time_is_over() {
         let mut config = config_of(&[fake.address]);
         config.call_timeout = Some(SILENCE);
         config.request_timeout = Duration::from_secs(3_600);
-        config.retry.attempts_max = u32::MAX;
+        config.retry.max_attempts = u32::MAX;
         config.retry.delay_base = Duration::from_secs(3_600);
-        config.retry.delay_max = Duration::from_secs(3_600);
+        config.retry.max_delay = Duration::from_secs(3_600);
         let client = Client::new(config).expect("endpoints are given");
         let options = WriteOptions { request_id: Some(RequestId::random()), ..WriteOptions::default() };
         let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
@@ -301,7 +301,7 @@ async fn a_silent_endpoint_is_not_waited_for_when_another_answers() {
     config.request_timeout = Duration::from_secs(3_600);
     config.hedge_after = Duration::from_millis(20);
     config.breaker.open_time_base = Duration::from_secs(3_600);
-    config.breaker.open_time_max = Duration::from_secs(3_600);
+    config.breaker.max_open_time = Duration::from_secs(3_600);
     let client = Client::new(config).expect("endpoints are given");
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     for n in 0..6 {
@@ -540,7 +540,7 @@ async fn a_connection_is_used_again_and_no_request_is_written_twice() {
     let (fate, seen) = two_calls(vec![keep(), Deed::HangUp, close()], |_| ()).await;
     assert_eq!((fate, seen.len()), (Some(Fate::Unknown), 2));
     let limits: [fn(&mut ClientConfig); 2] =
-        [|config| config.idle_timeout = Duration::ZERO, |config| config.idle_connections_max = 0];
+        [|config| config.idle_timeout = Duration::ZERO, |config| config.max_idle_connections = 0];
     for limit in limits {
         let (fate, seen) = two_calls(vec![keep(), Deed::HangUp, close()], limit).await;
         assert_eq!((fate, &*seen[1]), (None, ""), "the first connection ends without another request");

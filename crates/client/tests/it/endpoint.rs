@@ -43,9 +43,9 @@ fn what_is_no_endpoint_is_refused_with_the_reason() {
 /// The step `a` asserts that `a` is chosen next, and `-` that none is. `fail:a`, `prefer:a` and `refuse:a` call the matching method for `a`.
 fn check(script: &str) {
     let policy = BreakerPolicy {
-        failures_max: 1,
+        max_failures: 1,
         open_time_base: Duration::from_secs(1),
-        open_time_max: Duration::from_secs(1),
+        max_open_time: Duration::from_secs(1),
     };
     let list = Endpoint::parse_list("a:1,b:1,c:1").expect("three endpoints");
     let mut endpoints = Endpoints::new(list, &policy).expect("not empty");

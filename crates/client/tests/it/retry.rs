@@ -24,7 +24,7 @@ fn what_may_have_happened_is_repeated_only_when_a_second_time_is_no_second_effec
 fn the_bound_of_the_delay_doubles_up_to_the_limit_and_never_wraps() {
     let policy = RetryPolicy {
         delay_base: Duration::from_millis(50),
-        delay_max: Duration::from_millis(400),
+        max_delay: Duration::from_millis(400),
         ..RetryPolicy::default()
     };
     let bounds = [1, 2, 3, 4, 5, u32::MAX].map(|rounds| policy.delay_bound(rounds).as_millis());

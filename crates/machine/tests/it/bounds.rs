@@ -8,7 +8,7 @@ use crate::support::{Driver, told};
 /// At the memory limit no new instance can be created, but existing instances can still finish.
 #[test]
 fn a_full_state_takes_no_more_instances() {
-    let mut driver = Driver::new(Limits { bytes_max: 20_000, ..Limits::default() });
+    let mut driver = Driver::new(Limits { max_bytes: 20_000, ..Limits::default() });
     driver.level = 3;
     driver.define(ORDER);
     let created = (0..100)
@@ -126,8 +126,8 @@ fn a_new_limit_counts_the_instances_of_older_versions() {
 #[test]
 fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
     for limits in [
-        Limits { instances_max: 10_000, ..Limits::default() },
-        Limits { instances_max: 10_000, bytes_max: 1 << 20, ..Limits::default() },
+        Limits { max_instances: 10_000, ..Limits::default() },
+        Limits { max_instances: 10_000, max_bytes: 1 << 20, ..Limits::default() },
     ] {
         let mut driver = Driver::new(limits);
         driver.level = 3;

@@ -5,9 +5,9 @@ use proptest::prelude::*;
 use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection, RejectionCode};
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    AccessChange, CheckError, Command, DATA_BYTES_MAX, DEFINITION_BYTES_MAX, DefineOutcome, Defined,
-    Definition, Hash, InstanceState, Principal, Proposal, PublicKey, Reason, Rejected, Reply, SignatureFault,
-    SignedProposal, TableChanged, TableOutcome, Wish,
+    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, Hash, InstanceState,
+    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, Principal, Proposal, PublicKey, Reason, Rejected, Reply,
+    SignatureFault, SignedProposal, TableChanged, TableOutcome, Wish,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -61,7 +61,7 @@ fn replies() -> Vec<Reply> {
         defined(DefineOutcome::NotNewer { latest: 9 }),
         defined(DefineOutcome::HashMismatch { actual: hash }),
         defined(DefineOutcome::Invalid),
-        defined(DefineOutcome::LimitReached { definitions_max: 4 }),
+        defined(DefineOutcome::LimitReached { max_definitions: 4 }),
         Reply::Created(Created {
             machine: text("job"),
             id: text("7"),
@@ -90,7 +90,7 @@ fn replies() -> Vec<Reply> {
         Reason::UnknownMachine { machine: text("?"), close: None },
         Reason::UnknownInstance { machine: text("job"), id: text("7") },
         Reason::Exists { id: text("7") },
-        Reason::Full { instances: 9, instances_max: 9 },
+        Reason::Full { instances: 9, max_instances: 9 },
         Reason::UnknownEvent { event: event.clone(), close: close.clone() },
         Reason::NotHandled { state: state.clone(), event },
         Reason::NoWay { state: state.clone(), to: to.clone() },
@@ -108,7 +108,7 @@ fn replies() -> Vec<Reply> {
         TableOutcome::Done,
         TableOutcome::Exists,
         TableOutcome::Unknown,
-        TableOutcome::LimitReached { len_max: 9 },
+        TableOutcome::LimitReached { max_len: 9 },
         TableOutcome::Invalid,
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
@@ -181,11 +181,11 @@ fn what_could_never_be_accepted_is_refused_before_the_log() {
             with_data("{\"a\":".repeat(200) + "1" + &"}".repeat(200)),
             "data: recursion limit exceeded at line 1 column 636",
         ),
-        (with_data(object(DATA_BYTES_MAX)), "ok"),
-        (with_data(object(DATA_BYTES_MAX + 1)), "too large: data has 65537 bytes, the limit is 65536"),
-        (define(DEFINITION_BYTES_MAX), "ok"),
+        (with_data(object(MAX_DATA_BYTES)), "ok"),
+        (with_data(object(MAX_DATA_BYTES + 1)), "too large: data has 65537 bytes, the limit is 65536"),
+        (define(MAX_DEFINITION_BYTES), "ok"),
         (
-            define(DEFINITION_BYTES_MAX + 1),
+            define(MAX_DEFINITION_BYTES + 1),
             "too large: the definition has 1048577 bytes, the limit is 1048576",
         ),
     ] {

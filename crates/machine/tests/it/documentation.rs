@@ -64,7 +64,7 @@ fn every_example_of_a_rejection_is_rejected_as_the_page_shows() {
 fn the_page_of_limits_names_those_of_the_registry() {
     let page = include_str!("../../../../docs/limits.md");
     let limits = Limits::default();
-    assert_eq!((limits.instances_max, limits.definitions_max), (10_000_000, 10_000));
+    assert_eq!((limits.max_instances, limits.max_definitions), (10_000_000, 10_000));
     assert!(page.contains("10,000,000 instances") && page.contains("10,000 definitions"));
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, FeedEvent, HookChange, Limits, QueryError, Registry, Reply};
+use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, Reply, WebhookChange};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::contexts::{MINUTE_MS, create, driver};
@@ -87,7 +87,7 @@ fn each_change_is_there_once_and_in_order() {
 
 #[test]
 fn old_events_make_room_and_a_restored_node_has_the_same_ones() {
-    let limits = Limits { feed_bytes_max: 4_000, ..Limits::default() };
+    let limits = Limits { max_feed_bytes: 4_000, ..Limits::default() };
     let mut driver = Driver::new(limits.clone());
     driver.level = 4;
     driver.line("create lifecycle/a");
@@ -114,14 +114,14 @@ fn old_events_make_room_and_a_restored_node_has_the_same_ones() {
     assert_eq!(driver.registry.feed_after(older, &everything, 1), Err(QueryError::Gone));
 }
 
-/// The feed and hooks are disabled below feature level 4, because a node of an older release could not read a snapshot that contains them.
+/// The feed and webhooks are disabled below feature level 4, because a node of an older release could not read a snapshot that contains them.
 #[test]
-fn a_cluster_of_a_lower_level_has_no_feed_and_no_hooks() {
+fn a_cluster_of_a_lower_level_has_no_feed_and_no_webhooks() {
     let mut driver = Driver::new(Limits::default());
     driver.level = 3;
     driver.line("create lifecycle/a");
     assert_eq!(driver.registry.feed_end(), None);
-    let set = hook("https://example.com", None);
+    let set = webhook("https://example.com", None);
     assert_eq!(told(&driver.apply(&set)), "Invalid");
     let before = bytes_of(&driver.registry);
     driver.level = 4;
@@ -130,34 +130,34 @@ fn a_cluster_of_a_lower_level_has_no_feed_and_no_hooks() {
     assert!(bytes_of(&driver.registry).len() > before.len());
 }
 
-fn hook(url: &str, place: Option<Place>) -> Command {
+fn webhook(url: &str, place: Option<Place>) -> Command {
     let (url, filter) = (url.to_owned(), EventFilter::default());
-    let change = HookChange::Set { url, filter, is_paused: false, cluster: 7, place };
-    Command::Hook { name: "h".into(), change }
+    let change = WebhookChange::Set { url, filter, is_paused: false, cluster: 7, place };
+    Command::Webhook { name: "h".into(), change }
 }
 
 #[test]
-fn a_report_counts_only_until_an_operator_changes_the_hook() {
+fn a_report_counts_only_until_an_operator_changes_the_webhook() {
     let mut driver = Driver::new(Limits::default());
     driver.level = 4;
     for id in ["a", "b", "c"] {
         driver.line(&format!("create lifecycle/{id}"));
     }
-    assert_eq!(told(&driver.apply(&hook("http://one", None))), "Done");
+    assert_eq!(told(&driver.apply(&webhook("http://one", None))), "Done");
     let at = |driver: &Driver| {
-        let hooks = driver.registry.hooks();
-        let hook = hooks.get("h").unwrap();
-        (hook.place, hook.generation, hook.error.clone())
+        let webhooks = driver.registry.webhooks();
+        let webhook = webhooks.get("h").unwrap();
+        (webhook.place, webhook.generation, webhook.error.clone())
     };
     assert_eq!(at(&driver), (Place { index: 3, sub: 0 }, 4, None), "it gets what comes after it");
     let report = |generation, index, error: Option<&str>| {
         let (place, error) = (Place { index, sub: 0 }, error.map(str::to_owned));
-        Command::Hook { name: "h".into(), change: HookChange::Report { generation, place, error } }
+        Command::Webhook { name: "h".into(), change: WebhookChange::Report { generation, place, error } }
     };
     driver.line("create lifecycle/d");
     assert_eq!(told(&driver.apply(&report(4, 5, Some("no answer")))), "Done");
     assert_eq!(at(&driver), (Place { index: 5, sub: 0 }, 4, Some("no answer".into())));
-    assert_eq!(told(&driver.apply(&hook("http://one", Some(Place { index: 2, sub: 0 })))), "Done");
+    assert_eq!(told(&driver.apply(&webhook("http://one", Some(Place { index: 2, sub: 0 })))), "Done");
     assert_eq!(told(&driver.apply(&report(4, 5, None))), "Unknown");
     assert_eq!(at(&driver), (Place { index: 2, sub: 0 }, 7, None), "the operator has moved it back");
     driver.apply(&report(7, 3, None));
@@ -165,8 +165,8 @@ fn a_report_counts_only_until_an_operator_changes_the_hook() {
     assert_eq!(at(&driver).0, Place { index: 3, sub: 0 }, "a delivery is never undone");
     let mut restored = Registry::new();
     restored.restore(&mut &*bytes_of(&driver.registry)).unwrap();
-    assert_eq!(restored.hooks(), driver.registry.hooks());
-    let remove = Command::Hook { name: "h".into(), change: HookChange::Remove };
+    assert_eq!(restored.webhooks(), driver.registry.webhooks());
+    let remove = Command::Webhook { name: "h".into(), change: WebhookChange::Remove };
     assert_eq!([told(&driver.apply(&remove)), told(&driver.apply(&remove))], ["Done", "Unknown"]);
     assert!(matches!(driver.apply(&remove), Reply::Table(_)));
 }
@@ -174,7 +174,7 @@ fn a_report_counts_only_until_an_operator_changes_the_hook() {
 /// Events that were rolled back do not count towards the memory limit of the feed.
 #[test]
 fn a_failed_transaction_takes_no_room_from_other_events() {
-    let mut driver = Driver::new(Limits { feed_bytes_max: 4_000, ..Limits::default() });
+    let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
     driver.level = 4;
     driver.line("create lifecycle/a");
     let first = start(&driver.registry);
@@ -189,7 +189,7 @@ fn a_failed_transaction_takes_no_room_from_other_events() {
 /// A reader must get `Gone` if its next event was evicted, even if later events of the same log entry remain.
 #[test]
 fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
-    let mut driver = Driver::new(Limits { feed_bytes_max: 4_000, ..Limits::default() });
+    let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
     driver.level = 4;
     driver.line("create lifecycle/a");
     let round = ["lifecycle/a start", "lifecycle/a stop", "lifecycle/a reset"];
@@ -226,20 +226,20 @@ fn a_feed_of_several_records_is_restored() {
     assert_eq!((before.len(), before), (151, after));
 }
 
-/// A hook is removed, and a new hook gets the same name. A late progress report for the old hook must not advance the new hook.
+/// A webhook is removed, and a new webhook gets the same name. A late progress report for the old webhook must not advance the new webhook.
 #[test]
-fn a_report_about_a_removed_hook_does_not_count_for_a_new_one_with_its_name() {
+fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name() {
     let mut driver = Driver::new(Limits::default());
     driver.level = 4;
     for id in ["a", "b", "c"] {
         driver.line(&format!("create lifecycle/{id}"));
     }
-    driver.apply(&hook("http://one", None));
-    let old = driver.registry.hooks().get("h").unwrap().generation;
-    driver.apply(&Command::Hook { name: "h".into(), change: HookChange::Remove });
+    driver.apply(&webhook("http://one", None));
+    let old = driver.registry.webhooks().get("h").unwrap().generation;
+    driver.apply(&Command::Webhook { name: "h".into(), change: WebhookChange::Remove });
     let place = Place { index: 1, sub: 0 };
-    driver.apply(&hook("http://two", Some(place)));
-    let change = HookChange::Report { generation: old, place: Place { index: 3, sub: 0 }, error: None };
-    assert_eq!(told(&driver.apply(&Command::Hook { name: "h".into(), change })), "Unknown");
-    assert_eq!(driver.registry.hooks().get("h").unwrap().place, place);
+    driver.apply(&webhook("http://two", Some(place)));
+    let change = WebhookChange::Report { generation: old, place: Place { index: 3, sub: 0 }, error: None };
+    assert_eq!(told(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
+    assert_eq!(driver.registry.webhooks().get("h").unwrap().place, place);
 }

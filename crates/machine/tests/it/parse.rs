@@ -513,8 +513,8 @@ proptest! {
             match kind {
                 0 => { letters.remove(at); }
                 1 => letters[at] = STRANGERS[other.index(STRANGERS.len())],
-                _ => { let from = other.index(letters.len()); let piece: Vec<_> = letters[from..].iter().take(20).copied().collect();
-                       letters.splice(at..at, piece); }
+                _ => { let from = other.index(letters.len()); let chunk: Vec<_> = letters[from..].iter().take(20).copied().collect();
+                       letters.splice(at..at, chunk); }
             }
         }
         let source: String = letters.into_iter().collect();

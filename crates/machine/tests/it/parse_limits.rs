@@ -1,6 +1,6 @@
 //! Tests of the parser with machine definitions that are very large, are deeply nested, or have very many errors.
 
-use quorate_machine::{Format, SOURCE_BYTES_MAX, parse};
+use quorate_machine::{Format, MAX_SOURCE_BYTES, parse};
 
 use crate::parse::check;
 
@@ -32,7 +32,7 @@ fn a_definition_at_each_limit_is_accepted_and_one_beyond_it_is_refused() {
         (name(64), name(65)),
         (tags(64), tags(65)),
         (deep(62), deep(64)),
-        (padded(SOURCE_BYTES_MAX), padded(SOURCE_BYTES_MAX + 1)),
+        (padded(MAX_SOURCE_BYTES), padded(MAX_SOURCE_BYTES + 1)),
     ] {
         let checked = parse(&fits, Format::Toml);
         assert!(checked.definition.is_some(), "{:?}", checked.faults.first());

@@ -22,7 +22,7 @@ fn revoke(driver: &mut Driver, name: &str) -> String {
 
 #[test]
 fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
-    let mut driver = Driver::new(Limits { principals_max: 2, ..Limits::default() });
+    let mut driver = Driver::new(Limits { max_principals: 2, ..Limits::default() });
     assert_eq!(add(&mut driver, "ann", 1, "reader"), "Invalid", "an older release does not know the table");
     driver.level = 2;
     assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done");
@@ -31,7 +31,7 @@ fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
     assert_eq!(add(&mut driver, "bob", 1, "reader"), "Exists", "a token has one name");
     assert_eq!(add(&mut driver, "a b", 0, "reader"), "Invalid");
     assert_eq!(add(&mut driver, "bob", 0, "operator"), "Done");
-    assert_eq!(add(&mut driver, "cat", 3, "reader"), "LimitReached { len_max: 2 }");
+    assert_eq!(add(&mut driver, "cat", 3, "reader"), "LimitReached { max_len: 2 }");
 
     let table = driver.registry.principals();
     let (name, ann) = table.by_token(Hash([1; 32])).unwrap();

@@ -15,10 +15,10 @@ const STATES: &str = "[states.A]\non.go = \"B\"\non.stay = \"A\"\n[states.B]\non
 
 fn limits() -> Limits {
     Limits {
-        instances_max: 5,
-        transitions_per_instance_max: 4,
-        rejections_per_instance_max: 2,
-        history_bytes_per_instance_max: 64,
+        max_instances: 5,
+        max_transitions_per_instance: 4,
+        max_rejections_per_instance: 2,
+        max_history_bytes_per_instance: 64,
         ..Limits::default()
     }
 }

@@ -24,14 +24,14 @@ const V2: &str =
 
 fn small() -> Limits {
     Limits {
-        principals_max: 3,
-        definitions_max: 3,
-        instances_max: 4,
-        bytes_max: u64::MAX,
-        transitions_per_instance_max: 3,
-        rejections_per_instance_max: 2,
-        history_bytes_per_instance_max: 20,
-        feed_bytes_max: 4_000,
+        max_principals: 3,
+        max_definitions: 3,
+        max_instances: 4,
+        max_bytes: u64::MAX,
+        max_transitions_per_instance: 3,
+        max_rejections_per_instance: 2,
+        max_history_bytes_per_instance: 20,
+        max_feed_bytes: 4_000,
     }
 }
 
@@ -178,7 +178,7 @@ fn instances_are_listed_page_by_page_in_byte_order() {
 #[test]
 fn a_search_for_a_rare_state_stops_and_is_continued() {
     let mut driver = Driver::new(Limits::default());
-    let all = quorate_machine::LIST_SCAN_MAX + 5;
+    let all = quorate_machine::MAX_LIST_SCAN + 5;
     for number in 0..all {
         driver.apply(&Command::Create {
             machine: "lifecycle".to_owned(),
@@ -218,7 +218,7 @@ fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
 
 #[test]
 fn history_is_in_order_of_the_log_and_what_is_forgotten_is_said() {
-    let mut driver = Driver::new(Limits { history_bytes_per_instance_max: 1_000, ..small() });
+    let mut driver = Driver::new(Limits { max_history_bytes_per_instance: 1_000, ..small() });
     driver.line("create lifecycle/7");
     driver.line("propose lifecycle/7 stop");
     driver.line("propose lifecycle/7 start");

@@ -7,7 +7,7 @@ use crate::support::Driver;
 
 fn full() -> Driver {
     let limits =
-        Limits { rejections_per_instance_max: 2, transitions_per_instance_max: 5, ..Limits::default() };
+        Limits { max_rejections_per_instance: 2, max_transitions_per_instance: 5, ..Limits::default() };
     let mut driver = Driver::new(limits);
     let job = |version: u64, extra: &str| {
         format!(
@@ -59,8 +59,8 @@ fn a_restored_registry_answers_and_goes_on_as_the_one_that_wrote_the_snapshot() 
     let mut one = full();
     let bytes = bytes_of(&one.registry);
     let mut other = Driver::new(Limits {
-        rejections_per_instance_max: 2,
-        transitions_per_instance_max: 5,
+        max_rejections_per_instance: 2,
+        max_transitions_per_instance: 5,
         ..Limits::default()
     });
     other.line("create lifecycle/gone");

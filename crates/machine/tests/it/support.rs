@@ -146,8 +146,8 @@ pub(crate) fn told(reply: &Reply) -> String {
                     format!("version {version} has no state {state}")
                 }
                 DefineOutcome::Invalid => "invalid".to_owned(),
-                DefineOutcome::LimitReached { definitions_max } => format!("limit {definitions_max} reached"),
-                DefineOutcome::Full { bytes_max } => format!("limit of {bytes_max} bytes reached"),
+                DefineOutcome::LimitReached { max_definitions } => format!("limit {max_definitions} reached"),
+                DefineOutcome::Full { max_bytes } => format!("limit of {max_bytes} bytes reached"),
             };
             format!("{} {}: {outcome}", defined.machine, defined.version)
         }

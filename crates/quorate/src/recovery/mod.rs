@@ -1,8 +1,8 @@
 //! Recovery after the permanent loss of a quorum: inspects the data of the remaining nodes and creates a new cluster
 //! from the best copy. Raft has no rule for this case (thesis 4.3), so an operator must decide.
 //!
-//! A [`Survey`] changes nothing. [`Survey::recover`] writes a new folder and changes no entry of an old one. The new
-//! cluster has an id of its own, so a dead node that returns can never connect to it. The old folders are marked, so
+//! A [`Survey`] changes nothing. [`Survey::recover`] writes a new directory and changes no entry of an old one. The new
+//! cluster has an id of its own, so a dead node that returns can never connect to it. The old directories are marked, so
 //! that no node votes in the old cluster again. `docs/lost-quorum.md` tells when to use this.
 //!
 //! [`restore`] makes a new cluster from a backup in the same way.
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
-use quorate_raft::membership::MEMBERS_COUNT_MAX;
+use quorate_raft::membership::MAX_MEMBERS_COUNT;
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
 use quorate_wal::{Founding, GivenUp, LogError, RealDisk, Wanted, found, owner_of};
 
@@ -49,13 +49,13 @@ pub struct Recovered {
 /// Why no new cluster was created.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// The checks of the old data folders do not allow a recovery.
+    /// The checks of the old data directories do not allow a recovery.
     #[error("{0}")]
     Refused(Refusal),
-    /// The path for the new cluster's data folder cannot be used: it is already in use, or an earlier recovery has created the new cluster at another path.
+    /// The path for the new cluster's data directory cannot be used: it is already in use, or an earlier recovery has created the new cluster at another path.
     #[error("{} {what}", .directory.display())]
     Taken {
-        /// The path at which the recovery cannot create the new cluster's data folder.
+        /// The path at which the recovery cannot create the new cluster's data directory.
         directory: PathBuf,
         /// Why the path cannot be used, with advice.
         what: &'static str,
@@ -63,20 +63,20 @@ pub enum RecoveryError {
     /// The backup cannot be used: it is damaged, incomplete, or too new for this program.
     #[error("{0}")]
     Backup(LogError),
-    /// A folder cannot be read or written.
+    /// A directory cannot be read or written.
     #[error("cannot use the data directory {}: {source}", .directory.display())]
     Data {
-        /// The folder that cannot be read or written.
+        /// The directory that cannot be read or written.
         directory: PathBuf,
-        /// The error from reading or writing the folder.
+        /// The error from reading or writing the directory.
         source: LogError,
     },
-    /// A call to the operating system failed, for example the renaming or removal of a folder.
+    /// A call to the operating system failed, for example the renaming or removal of a directory.
     #[error("cannot {doing} {}: {source}", .directory.display())]
     System {
         /// The failed operation.
         doing: &'static str,
-        /// The folder on which the operation failed.
+        /// The directory on which the operation failed.
         directory: PathBuf,
         /// The error of the operating system.
         source: io::Error,
@@ -84,14 +84,14 @@ pub enum RecoveryError {
 }
 
 impl Survey {
-    /// Creates a new cluster in the new folder `into`, from the most up-to-date surviving folder. The caller passes the old cluster's id as
+    /// Creates a new cluster in the new directory `into`, from the most up-to-date surviving directory. The caller passes the old cluster's id as
     /// `give_up`, to confirm that writes may be lost. Calling again completes an interrupted recovery, and does not change a finished one.
     ///
-    /// There are three durable steps: (1) write the new folder under a temporary name, (2) mark each old folder as given up, (3) rename the new
-    /// folder to `into`. If a crash occurs before any folder is marked, the next call starts over. Otherwise it continues with step 2.
+    /// There are three durable steps: (1) write the new directory under a temporary name, (2) mark each old directory as given up, (3) rename the new
+    /// directory to `into`. If a crash occurs before any directory is marked, the next call starts over. Otherwise it continues with step 2.
     ///
     /// # Errors
-    /// See [`RecoveryError`]. Old folders are marked only after the new folder is complete.
+    /// See [`RecoveryError`]. Old directories are marked only after the new directory is complete.
     pub fn recover(&self, into: &Path, give_up: ClusterId) -> Result<Recovered, RecoveryError> {
         self.check(Some(give_up)).map_err(RecoveryError::Refused)?;
         let beside = beside(into)?;
@@ -106,7 +106,7 @@ impl Survey {
         Ok(Recovered { last, ..self.finish(into, &beside, mark)? })
     }
 
-    /// Writes the new cluster's data folder at the temporary path `beside`, from the old folder `best`.
+    /// Writes the new cluster's data directory at the temporary path `beside`, from the old directory `best`.
     fn write(&self, best: &Found, beside: &Path, mark: &GivenUp) -> Result<EntryId, RecoveryError> {
         let before =
             LastEntry { id: best.stored.last, timestamp_ms: best.timestamp_ms, uptime_ms: best.uptime_ms };
@@ -118,8 +118,8 @@ impl Survey {
         Ok(founding.entry.id)
     }
 
-    /// Completes a recovery. Writes the file GIVEN-UP into each surviving data folder of the old cluster, so that no node starts on it again. Then
-    /// renames the data folder of the new cluster to `into`.
+    /// Completes a recovery. Writes the file GIVEN-UP into each surviving data directory of the old cluster, so that no node starts on it again. Then
+    /// renames the data directory of the new cluster to `into`.
     fn finish(&self, into: &Path, beside: &Path, mark: GivenUp) -> Result<Recovered, RecoveryError> {
         let owner = Wanted { cluster: mark.cluster, node: mark.founder };
         let is_new = |directory: &Path| {
@@ -130,8 +130,8 @@ impl Survey {
         };
         let named = is_new(into);
         if !named && !is_new(beside) {
-            let what = "does not hold the new cluster for which these folders were given up already: name the directory of that cluster, or \
-                        remove the file GIVEN-UP in each folder if that cluster was never created";
+            let what = "does not hold the new cluster for which these directories were given up already: name the directory of that cluster, or \
+                        remove the file GIVEN-UP in each directory if that cluster was never created";
             return Err(RecoveryError::Taken { directory: into.to_owned(), what });
         }
         for (directory, disk) in self.disks() {
@@ -180,7 +180,7 @@ fn founding(
             payload: Payload::Membership(Arc::new(membership)),
         },
         segment_bytes: config.segment_bytes,
-        piece_bytes: config.snapshot_piece_bytes,
+        chunk_bytes: config.snapshot_chunk_bytes,
     })
 }
 
@@ -190,7 +190,7 @@ fn alone(node: NodeId, before: &Membership, id_highest: u64) -> Membership {
     let mut membership = Membership::of_voters([node]);
     membership.id_given = id_highest;
     let old_ids = before.members().into_iter().chain(before.reserved_ids.iter().copied());
-    membership.reserved_ids = old_ids.filter(|id| *id != node).take(MEMBERS_COUNT_MAX).collect();
+    membership.reserved_ids = old_ids.filter(|id| *id != node).take(MAX_MEMBERS_COUNT).collect();
     membership.addresses = before
         .addresses
         .iter()
@@ -206,7 +206,7 @@ fn new_cluster(founder: NodeId) -> Result<GivenUp, StartError> {
     Ok(GivenUp { cluster: ClusterId::new(token_hash(&token), random_u128()?), founder, token })
 }
 
-/// The temporary name of the new folder. It is on the same file system, so that the final rename is atomic.
+/// The temporary name of the new directory. It is on the same file system, so that the final rename is atomic.
 fn beside(into: &Path) -> Result<PathBuf, RecoveryError> {
     let Some(name) = into.file_name() else {
         let what = "is not a valid name for a new directory";
@@ -217,7 +217,7 @@ fn beside(into: &Path) -> Result<PathBuf, RecoveryError> {
     Ok(into.with_file_name(name))
 }
 
-/// Checks that the new folder does not exist, and removes the temporary folder of an interrupted recovery.
+/// Checks that the new directory does not exist, and removes the temporary directory of an interrupted recovery.
 fn make_room(into: &Path, beside: &Path) -> Result<(), RecoveryError> {
     if into.exists() {
         let what = "exists already: name a directory that does not exist, preferably on the same file system";
@@ -226,7 +226,7 @@ fn make_room(into: &Path, beside: &Path) -> Result<(), RecoveryError> {
     remove_unfinished(beside)
 }
 
-/// Gives the complete new folder its final name, durably.
+/// Gives the complete new directory its final name, durably.
 fn give_name(beside: &Path, into: &Path) -> Result<(), RecoveryError> {
     std::fs::rename(beside, into).map_err(|source| failed("rename to", into, source))?;
     let parent = into.canonicalize().map_err(|source| failed("find", into, source))?;
@@ -235,7 +235,7 @@ fn give_name(beside: &Path, into: &Path) -> Result<(), RecoveryError> {
     synced.map_err(|source| failed("sync", parent, source))
 }
 
-/// Removes the temporary folder of an interrupted recovery. Fails if the folder holds files that a recovery does not create.
+/// Removes the temporary directory of an interrupted recovery. Fails if the directory holds files that a recovery does not create.
 fn remove_unfinished(beside: &Path) -> Result<(), RecoveryError> {
     if !beside.exists() {
         return Ok(());
@@ -258,5 +258,5 @@ fn system(doing: &'static str, directory: &Path, error: &StartError) -> Recovery
     failed(doing, directory, io::Error::other(error.to_string()))
 }
 
-/// The suffix of the new data folder's name until the recovery is complete.
+/// The suffix of the new data directory's name until the recovery is complete.
 const BESIDE: &str = ".unfinished";

@@ -11,26 +11,26 @@ use super::{
     remove_unfinished, system,
 };
 
-/// Creates a new cluster from the file `backup` ([`Backup`](crate::Backup)), in the new folder `into`. Its only member is
+/// Creates a new cluster from the file `backup` ([`Backup`](crate::Backup)), in the new directory `into`. Its only member is
 /// `node`, by default the voter with the lowest id in the backup. Start that node with the token in [`Recovered`], and add other members. The
 /// members of the old cluster may join under their old ids, in any order.
 ///
-/// The whole backup is checked while it is copied. `feature_level_max` is [`StateMachine::feature_level_max`] of the binary for
+/// The whole backup is checked while it is copied. `max_feature_level` is [`StateMachine::max_feature_level`] of the binary for
 /// the new cluster.
 ///
 /// # Errors
-/// [`RecoveryError::Backup`] if the backup cannot be used. An error never leaves an incomplete folder `into`.
+/// [`RecoveryError::Backup`] if the backup cannot be used. An error never leaves an incomplete directory `into`.
 ///
-/// [`StateMachine::feature_level_max`]: crate::StateMachine::feature_level_max
+/// [`StateMachine::max_feature_level`]: crate::StateMachine::max_feature_level
 pub fn restore(
     backup: &Path,
     into: &Path,
     node: Option<NodeId>,
-    feature_level_max: u16,
+    max_feature_level: u16,
 ) -> Result<Recovered, RecoveryError> {
-    let level_max = Level::supported_with(feature_level_max);
-    let opened = RealDisk::folder_of(backup)
-        .and_then(|(disk, name)| SnapshotFile::open_backup(&disk, &name, level_max));
+    let max_level = Level::supported_with(max_feature_level);
+    let opened = RealDisk::directory_of(backup)
+        .and_then(|(disk, name)| SnapshotFile::open_backup(&disk, &name, max_level));
     let backup = opened.map_err(RecoveryError::Backup)?;
     let beside = beside(into)?;
     make_room(into, &beside)?;
@@ -49,7 +49,7 @@ pub fn restore(
     })
 }
 
-/// Writes the new cluster's data folder from the backup, at the temporary path `beside`.
+/// Writes the new cluster's data directory from the backup, at the temporary path `beside`.
 fn write(
     backup: SnapshotFile<RealDisk>,
     node: Option<NodeId>,

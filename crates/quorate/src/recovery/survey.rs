@@ -1,4 +1,4 @@
-//! Inspects the data folders of stopped nodes. Each folder is locked and opened as at the start of a node, but all changes stay in memory.
+//! Inspects the data directories of stopped nodes. Each directory is locked and opened as at the start of a node, but all changes stay in memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,24 +9,24 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 use quorate_wal::{DataDir, GivenUp, Log, LogError, LogOptions, Overlay, RealDisk, owner_of};
 
-/// The data folders of stopped nodes, each locked as long as this value lives.
+/// The data directories of stopped nodes, each locked as long as this value lives.
 pub struct Survey {
     pub(super) survivors: Vec<Survivor>,
 }
 
-/// The data folder of one remaining node of the old cluster.
+/// The data directory of one remaining node of the old cluster.
 pub struct Survivor {
-    /// The path of the data folder.
+    /// The path of the data directory.
     pub directory: PathBuf,
-    /// The content of the folder, or the reason why it cannot be read.
+    /// The content of the directory, or the reason why it cannot be read.
     pub found: Result<Found, LogError>,
 }
 
-/// The data that was found in the folder of a stopped node.
+/// The data that was found in the directory of a stopped node.
 pub struct Found {
-    /// The cluster that the folder belongs to.
+    /// The cluster that the directory belongs to.
     pub cluster: ClusterId,
-    /// The node that the folder belongs to.
+    /// The node that the directory belongs to.
     pub node: NodeId,
     /// The newest known members, committed or not.
     pub membership: Arc<Membership>,
@@ -34,7 +34,7 @@ pub struct Found {
     pub(super) timestamp_ms: u64,
     /// The cluster's uptime (its total time with a leader) as recorded in the last entry, in milliseconds.
     pub(super) uptime_ms: u64,
-    /// The new cluster that replaces this folder's cluster, if an earlier recovery has already created one.
+    /// The new cluster that replaces this directory's cluster, if an earlier recovery has already created one.
     pub given_up: Option<GivenUp>,
     pub(super) log: Log<Overlay<RealDisk>>,
     pub(super) stored: Stored,
@@ -68,38 +68,38 @@ impl Found {
 }
 
 impl Survey {
-    /// Reads the data folders of stopped nodes.
+    /// Reads the data directories of stopped nodes.
     ///
-    /// Pass as `feature_level_max` the [`StateMachine::feature_level_max`] of the program that will run the recovered cluster. If the data in a
-    /// folder needs a higher feature level, the folder cannot be used, and [`Survivor::found`] holds the error.
+    /// Pass as `max_feature_level` the [`StateMachine::max_feature_level`] of the program that will run the recovered cluster. If the data in a
+    /// directory needs a higher feature level, the directory cannot be used, and [`Survivor::found`] holds the error.
     ///
-    /// [`StateMachine::feature_level_max`]: crate::StateMachine::feature_level_max
-    pub fn of(directories: &[PathBuf], feature_level_max: u16) -> Survey {
-        let level_max = Level::supported_with(feature_level_max);
+    /// [`StateMachine::max_feature_level`]: crate::StateMachine::max_feature_level
+    pub fn of(directories: &[PathBuf], max_feature_level: u16) -> Survey {
+        let max_level = Level::supported_with(max_feature_level);
         let look = |directory: &PathBuf| Survivor {
             directory: directory.clone(),
-            found: look(directory, level_max),
+            found: look(directory, max_level),
         };
         Survey { survivors: directories.iter().map(look).collect() }
     }
 
-    /// The inspected folders, in the order in which they were passed to `Survey::of`.
+    /// The inspected directories, in the order in which they were passed to `Survey::of`.
     pub fn survivors(&self) -> &[Survivor] {
         &self.survivors
     }
 
-    /// Iterates over the contents of the surveyed data folders. Skips the folders that could not be read.
+    /// Iterates over the contents of the surveyed data directories. Skips the directories that could not be read.
     pub(super) fn found(&self) -> impl Iterator<Item = &Found> {
         self.survivors.iter().filter_map(|survivor| survivor.found.as_ref().ok())
     }
 
-    /// Returns the intact folder with the most up-to-date log, compared by the term and then the index of the last entry.
+    /// Returns the intact directory with the most up-to-date log, compared by the term and then the index of the last entry.
     pub fn best(&self) -> Option<&Found> {
         let whole = self.found().filter(|found| found.damage().is_none());
         whole.max_by_key(|found| (found.last(), std::cmp::Reverse(found.node)))
     }
 
-    /// Returns the content of the file GIVEN-UP from the first surveyed data folder that has this file, or `None`. An earlier recovery wrote the file
+    /// Returns the content of the file GIVEN-UP from the first surveyed data directory that has this file, or `None`. An earlier recovery wrote the file
     /// to record which new cluster replaces the old one. That recovery may be unfinished.
     pub fn mark(&self) -> Option<&GivenUp> {
         self.found().find_map(|found| found.given_up.as_ref())
@@ -112,7 +112,7 @@ impl Survey {
         })
     }
 
-    /// The highest node id that the old cluster ever used, according to its surviving data folders.
+    /// The highest node id that the old cluster ever used, according to its surviving data directories.
     pub(super) fn id_highest(&self) -> u64 {
         let known = self.found().flat_map(|found| &found.stored.memberships);
         let own = self.found().map(|found| found.node.get());
@@ -120,7 +120,7 @@ impl Survey {
     }
 }
 
-fn look(directory: &Path, level_max: Level) -> Result<Found, LogError> {
+fn look(directory: &Path, max_level: Level) -> Result<Found, LogError> {
     let missing =
         |what: &str| LogError::Corrupt { file: "NODE".to_owned(), offset: 0, what: what.to_owned() };
     if !directory.is_dir() {
@@ -131,7 +131,7 @@ fn look(directory: &Path, level_max: Level) -> Result<Found, LogError> {
     let overlay = Overlay::new(disk.clone());
     let dir = DataDir::open(overlay)?;
     let given_up = GivenUp::read(&disk)?;
-    let options = LogOptions { opens_damaged: true, level_max, ..LogOptions::new(owner.cluster, None) };
+    let options = LogOptions { opens_damaged: true, max_level, ..LogOptions::new(owner.cluster, None) };
     let (log, stored) = Log::open(dir, options)?;
     let newest = stored.memberships.last();
     let membership = newest.map_or_else(Arc::default, |(_, membership)| Arc::clone(membership));

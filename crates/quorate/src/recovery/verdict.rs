@@ -1,4 +1,4 @@
-//! Pure functions that decide whether a cluster may be recovered from the surviving data folders, and whether acknowledged writes may be lost.
+//! Pure functions that decide whether a cluster may be recovered from the surviving data directories, and whether acknowledged writes may be lost.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,38 +13,38 @@ use super::survey::Survey;
 /// Why a new cluster is not created. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// A folder cannot be used.
+    /// A directory cannot be used.
     Unusable {
-        /// The path of the unusable folder.
+        /// The path of the unusable directory.
         directory: PathBuf,
-        /// Why the folder cannot be used.
+        /// Why the directory cannot be used.
         why: String,
     },
-    /// Two folders belong to different clusters.
+    /// Two directories belong to different clusters.
     OtherCluster {
-        /// The folder that belongs to a different cluster than the first folder.
+        /// The directory that belongs to a different cluster than the first directory.
         directory: PathBuf,
         /// The cluster that `directory` belongs to.
         found: ClusterId,
-        /// The cluster id found in the first data folder that was passed to `Survey::of`.
+        /// The cluster id found in the first data directory that was passed to `Survey::of`.
         first: ClusterId,
     },
-    /// Two folders belong to the same node: one is a copy, and it is unknown which one is older.
+    /// Two directories belong to the same node: one is a copy, and it is unknown which one is older.
     SameNode(NodeId),
-    /// Earlier recoveries created different clusters from these folders.
+    /// Earlier recoveries created different clusters from these directories.
     GivenUpTwice,
-    /// The data folder of the given node holds no membership, because the node never received any data from the cluster.
+    /// The data directory of the given node holds no membership, because the node never received any data from the cluster.
     NoMembers(NodeId),
-    /// The folders are sufficient to elect a leader: no recovery is needed.
+    /// The directories are sufficient to elect a leader: no recovery is needed.
     QuorumIsHere {
         /// One of the surviving nodes that can still win an election in the old cluster.
         leader: NodeId,
         /// The voters that can elect `leader`.
         voters: BTreeSet<NodeId>,
     },
-    /// The caller passed the wrong id for the old cluster: the surviving data folders belong to a different cluster.
+    /// The caller passed the wrong id for the old cluster: the surviving data directories belong to a different cluster.
     NotNamed {
-        /// The id of the cluster to which the surviving data folders belong.
+        /// The id of the cluster to which the surviving data directories belong.
         cluster: ClusterId,
     },
 }
@@ -56,12 +56,12 @@ pub enum Loss {
     Nothing,
     /// Acknowledged writes may be lost. The missing voters form a quorum, so they may have committed writes that no surviving node has.
     Unknowable {
-        /// The voters for which the recovery has no intact data folder.
+        /// The voters for which the recovery has no intact data directory.
         missing: BTreeSet<NodeId>,
     },
 }
 
-/// The facts about one surviving data folder that decide whether a recovery is allowed, and whether it may lose writes.
+/// The facts about one surviving data directory that decide whether a recovery is allowed, and whether it may lose writes.
 #[derive(Clone, Debug)]
 struct Voice {
     node: NodeId,
@@ -72,8 +72,8 @@ struct Voice {
 }
 
 impl Survey {
-    /// Checks whether a recovery may create a new cluster from the surviving data folders. `give_up` is the id of the old cluster that the caller
-    /// wants to replace. If it is given, the folders must belong to that cluster.
+    /// Checks whether a recovery may create a new cluster from the surviving data directories. `give_up` is the id of the old cluster that the caller
+    /// wants to replace. If it is given, the directories must belong to that cluster.
     ///
     /// # Errors
     /// The reason why the recovery is refused.
@@ -109,7 +109,7 @@ impl Survey {
         }
     }
 
-    /// Which acknowledged writes a recovery may lose. Folders that cannot be read count as missing.
+    /// Which acknowledged writes a recovery may lose. Directories that cannot be read count as missing.
     pub fn loss(&self) -> Loss {
         loss_of(&self.voices())
     }
@@ -125,7 +125,7 @@ impl Survey {
     }
 }
 
-/// Refuses a recovery if a folder holds no membership, if two folders belong to the same node, or if the surviving nodes can still elect a leader.
+/// Refuses a recovery if a directory holds no membership, if two directories belong to the same node, or if the surviving nodes can still elect a leader.
 ///
 /// To decide whether a node could win an election, the check uses that node's own newest membership. During a membership change, the nodes may hold
 /// different memberships.
@@ -149,7 +149,7 @@ fn check_voices(voices: &[Voice]) -> Result<(), Refusal> {
 }
 
 /// Decides whether a recovery may lose acknowledged writes. Each such write was stored on a quorum. So if the missing voters are not a quorum, a
-/// surviving node has the write, and so does the most up-to-date surviving log (thesis 3.6.3). The newest membership of every folder is checked.
+/// surviving node has the write, and so does the most up-to-date surviving log (thesis 3.6.3). The newest membership of every directory is checked.
 fn loss_of(voices: &[Voice]) -> Loss {
     let here: BTreeSet<NodeId> = voices.iter().filter(|voice| voice.whole).map(|voice| voice.node).collect();
     let mut missing = BTreeSet::new();
@@ -170,16 +170,16 @@ impl fmt::Display for Refusal {
             }
             Refusal::OtherCluster { directory, found, first } => write!(
                 f,
-                "{} belongs to cluster {found}, the folder before it to cluster {first}: name folders of one cluster only",
+                "{} belongs to cluster {found}, the directory before it to cluster {first}: name directories of one cluster only",
                 directory.display()
             ),
             Refusal::SameNode(node) => write!(
                 f,
-                "two of the folders are of node {}: one is a copy, perhaps an older one; name only the one that the node used last",
+                "two of the directories are of node {}: one is a copy, perhaps an older one; name only the one that the node used last",
                 node.get()
             ),
             Refusal::GivenUpTwice => f.write_str(
-                "these folders were given up for two different clusters: name only those that belong together",
+                "these directories were given up for two different clusters: name only those that belong together",
             ),
             Refusal::NoMembers(node) => write!(
                 f,
@@ -197,7 +197,7 @@ impl fmt::Display for Refusal {
                 )
             }
             Refusal::NotNamed { cluster } => {
-                write!(f, "these folders belong to cluster {cluster}, but the id of the cluster to give up is different")
+                write!(f, "these directories belong to cluster {cluster}, but the id of the cluster to give up is different")
             }
         }
     }
@@ -207,12 +207,12 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Loss::Nothing => f.write_str(
-                "nothing that was acknowledged: the missing voters are not a quorum, so each such write is in one of these folders",
+                "nothing that was acknowledged: the missing voters are not a quorum, so each such write is in one of these directories",
             ),
             Loss::Unknowable { missing } => {
                 f.write_str("any write that was acknowledged by")?;
                 list(f, missing)?;
-                f.write_str(" alone: they are a quorum, so they may have had writes that are not in these folders")
+                f.write_str(" alone: they are a quorum, so they may have had writes that are not in these directories")
             }
         }
     }
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_and_empty_folders_are_refused() {
+    fn copies_and_empty_directories_are_refused() {
         let one = voice(1, (1, 5), &[1, 2, 3], &[]);
         assert_eq!(check_voices(&[one.clone(), one.clone()]), Err(Refusal::SameNode(NodeId::new(1))));
         assert_eq!(check_voices(&[one, voice(4, (0, 0), &[], &[])]), Err(Refusal::NoMembers(NodeId::new(4))));

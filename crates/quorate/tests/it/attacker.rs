@@ -15,7 +15,7 @@ use quorate_raft::level::Level;
 use quorate_raft::membership::Change;
 use quorate_raft::message::{Envelope, Ground, Message, Standing};
 use quorate_raft::snapshot::SnapshotName;
-use quorate_raft::types::{EntryId, GroupId, Index, NODE_ID_MAX, NodeId, StartId, Term};
+use quorate_raft::types::{EntryId, GroupId, Index, MAX_NODE_ID, NodeId, StartId, Term};
 use quorate_replica::cluster::ClusterRequest;
 use quorate_replica::divergence::StateMark;
 use quorate_replica::effect::Answered;
@@ -93,10 +93,10 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
         }
         5 if yes => PeerMessage::StatusRequest { ticket },
         5 => PeerMessage::StatusReply { ticket, status: Bytes::copy_from_slice(&number.to_le_bytes()) },
-        6 => PeerMessage::SnapshotAsk { last, piece: number },
+        6 => PeerMessage::SnapshotAsk { last, chunk: number },
         7 => {
             let name = SnapshotName { last, bytes: number, check: 0 };
-            PeerMessage::SnapshotPiece { name, piece: chance.number(1), bytes: Bytes::from(vec![7; 300_000]) }
+            PeerMessage::SnapshotChunk { name, chunk: chance.number(1), bytes: Bytes::from(vec![7; 300_000]) }
         }
         8 if yes => PeerMessage::SnapshotGone { last },
         8 => PeerMessage::SnapshotFetching { last },
@@ -107,11 +107,11 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
         10 => {
             let address = "127.0.0.1:1".to_owned();
             let members =
-                (0..chance.below(100)).map(|_| (NodeId::new(1 + chance.below(NODE_ID_MAX)), address.clone()));
+                (0..chance.below(100)).map(|_| (NodeId::new(1 + chance.below(MAX_NODE_ID)), address.clone()));
             PeerMessage::Introduction { members: members.collect() }
         }
         11 => {
-            let node = NodeId::new(1 + chance.below(NODE_ID_MAX));
+            let node = NodeId::new(1 + chance.below(MAX_NODE_ID));
             PeerMessage::ClusterRequest { ticket, request: ClusterRequest::Change(Change::Remove { node }) }
         }
         _ => {
@@ -244,9 +244,9 @@ pub(crate) struct Hostile {
     pub(crate) tasks: TaskTracker,
 }
 
-/// The identity of a stopped node with this data folder.
-pub(crate) fn stolen(folder: &Path) -> quorate_transport::Identity {
-    let disk = RealDisk::open(folder).expect("it is there");
+/// The identity of a stopped node with this data directory.
+pub(crate) fn stolen(directory: &Path) -> quorate_transport::Identity {
+    let disk = RealDisk::open(directory).expect("it is there");
     let owner = quorate_wal::owner_of(&disk).expect("it can be read").expect("the node has been there");
     let dir = DataDir::open(disk).expect("the node is stopped");
     let (identity, _) = Identity::open_or_create(&dir, owner, 0).expect("it can be read");
@@ -271,7 +271,7 @@ impl Hostile {
         identity: quorate_transport::Identity,
         shown: impl Fn(NodeId) -> u128 + Send + Sync + 'static,
     ) -> Hostile {
-        let config = TransportConfig { backoff_first_ms: 1, backoff_max_ms: 1, ..TransportConfig::default() };
+        let config = TransportConfig { backoff_first_ms: 1, max_backoff_ms: 1, ..TransportConfig::default() };
         let endpoint = Arc::new(Endpoint {
             identity,
             bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(
@@ -336,7 +336,7 @@ impl Hostile {
     }
 }
 
-/// The incarnation that a node presents to `peer`: a hash of the data folder's incarnation and the peer's id.
+/// The incarnation that a node presents to `peer`: a hash of the data directory's incarnation and the peer's id.
 pub(crate) fn shown_to(incarnation: u128, peer: NodeId) -> u128 {
     let bytes = [&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat();
     let hash = Sha256::digest(bytes);

@@ -30,7 +30,7 @@ fn save(backup: Backup, path: &Path) -> io::Result<()> {
 
 /// Starts the only node of a cluster that was made from this backup.
 async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempfile::TempDir) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let new = restore(backup, &dir.path().join("new"), None, 2).expect("the backup is whole");
     // A single node has no competitors, so a short election timeout does no harm.
     let (election_timeout, heartbeat) = (Duration::from_millis(50), Duration::from_millis(10));
@@ -45,7 +45,7 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
     let mut cluster = Cluster::new(3);
     small(&mut cluster);
     let nodes = cluster.start_all().await;
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("backup");
     let mut written = 0;
     for node in &nodes {
@@ -73,9 +73,10 @@ async fn a_backup_from_any_node_holds_what_was_acknowledged_before() {
     }
 }
 
-/// Damages the newest file in this folder.
-fn flip_last_byte(folder: &Path) {
-    let names = std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+/// Damages the newest file in this directory.
+fn flip_last_byte(directory: &Path) {
+    let names =
+        std::fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path());
     let newest = names.filter(|name| name.extension().is_some_and(|kind| kind == "taken")).max();
     let newest = newest.expect("a snapshot");
     let mut bytes = std::fs::read(&newest).expect("a file");
@@ -88,12 +89,12 @@ async fn a_damaged_snapshot_makes_no_backup_and_is_replaced() {
     let mut cluster = Cluster::new(1);
     let node = cluster.start(1).await;
     bounded(node.propose("one".into())).await.expect("the node leads");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("backup");
     let backup = async || save(bounded(node.backup()).await.expect("the header is intact"), &path);
     let error = loop {
         backup().await.expect("the snapshot is intact");
-        flip_last_byte(&cluster.folder(1).join("snapshot"));
+        flip_last_byte(&cluster.directory(1).join("snapshot"));
         // This backup usually fails on the damaged snapshot. But if the log has grown since the previous backup, the node takes a new snapshot and
         // the backup succeeds. The loop then tries again.
         if let Err(error) = backup().await {
@@ -148,7 +149,7 @@ impl StateMachine for Alarm {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
     const DUE_MS: u64 = 3_600_000;
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let machine = Alarm { at_ms: Some(DUE_MS), fired_ms: Vec::new() };
     let mut applier = Applier::new(machine, Level::FIRST, SessionLimits::default());
     let members = Membership::of_voters([3, 4].map(NodeId::new));
@@ -160,14 +161,14 @@ async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
     };
     applier.apply(ApplyBatch { entries: vec![entry], waiting: Vec::new() });
     let (meta, write) = applier.snapshot(Term(1));
-    let disk = RealDisk::open(dir.path()).expect("a folder");
-    disk.create_dir("snapshot").expect("a folder");
+    let disk = RealDisk::open(dir.path()).expect("a directory");
+    disk.create_dir("snapshot").expect("a directory");
     let (cluster, group) = (ClusterId([7; 16]), GroupId::default());
-    let options = SnapshotOptions { cluster, group, piece_bytes: 1000, level_max: Level::FIRST };
+    let options = SnapshotOptions { cluster, group, chunk_bytes: 1000, max_level: Level::FIRST };
     let mut writer = SnapshotWriter::begin(disk.clone(), options, meta).expect("there is room");
     write(&mut writer).expect("there is room");
     writer.finish().expect("there is room");
-    let name = disk.list("snapshot").expect("a folder").remove(0);
+    let name = disk.list("snapshot").expect("a directory").remove(0);
 
     let machine = Alarm { at_ms: None, fired_ms: Vec::new() };
     let (node, _dir) = restored(&dir.path().join("snapshot").join(name), machine).await;

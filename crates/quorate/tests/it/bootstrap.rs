@@ -37,7 +37,7 @@ async fn with_a_word(cluster: &mut Cluster) -> Vec<Node<Words>> {
 
 async fn wipe(cluster: &Cluster, node: &Node<Words>) {
     node.stop_at_once().await;
-    std::fs::remove_dir_all(cluster.folder(node.status().node)).expect("the folder is free");
+    std::fs::remove_dir_all(cluster.directory(node.status().node)).expect("the directory is free");
 }
 
 /// Two of three initial members used to form a cluster. After one of them lost its disk, it formed a second one with the third. Known bug Q31.
@@ -81,9 +81,9 @@ async fn two_empty_members_wait_and_their_old_directories_may_return() {
     for node in &nodes {
         node.stop_at_once().await;
     }
-    let aside = |cluster: &Cluster, id| cluster.folder(id).with_extension("aside");
+    let aside = |cluster: &Cluster, id| cluster.directory(id).with_extension("aside");
     for id in [1, 2] {
-        std::fs::rename(cluster.folder(id), aside(&cluster, id)).unwrap();
+        std::fs::rename(cluster.directory(id), aside(&cluster, id)).unwrap();
     }
     for (id, node) in (1..).zip(&mut nodes) {
         *node = cluster.start(id).await;
@@ -93,7 +93,7 @@ async fn two_empty_members_wait_and_their_old_directories_may_return() {
         until(node, |status| status.behind).await;
         assert_eq!(node.status().leader, 0);
         wipe(&cluster, node).await;
-        std::fs::rename(aside(&cluster, id), cluster.folder(id)).unwrap();
+        std::fs::rename(aside(&cluster, id), cluster.directory(id)).unwrap();
     }
     let (one, _two) = (cluster.start(1).await, cluster.start(2).await);
     assert_eq!(words(&one).await, ["kept"]);
@@ -105,15 +105,15 @@ async fn a_directory_whose_successor_has_rejoined_is_refused() {
     let mut cluster = Cluster::new(3);
     let nodes = with_a_word(&mut cluster).await;
     nodes[2].stop_at_once().await;
-    let aside = cluster.folder(3).with_extension("aside");
-    std::fs::rename(cluster.folder(3), &aside).unwrap();
-    let peers_len = |id| std::fs::metadata(cluster.folder(id).join("PEERS")).unwrap().len();
+    let aside = cluster.directory(3).with_extension("aside");
+    std::fs::rename(cluster.directory(3), &aside).unwrap();
+    let peers_len = |id| std::fs::metadata(cluster.directory(id).join("PEERS")).unwrap().len();
     let before = peers_len(1);
     let successor = cluster.start(3).await;
     rejoined(&successor).await;
-    until(&nodes[0], |_| std::fs::metadata(cluster.folder(1).join("PEERS")).unwrap().len() > before).await;
+    until(&nodes[0], |_| std::fs::metadata(cluster.directory(1).join("PEERS")).unwrap().len() > before).await;
     wipe(&cluster, &successor).await;
-    std::fs::rename(aside, cluster.folder(3)).unwrap();
+    std::fs::rename(aside, cluster.directory(3)).unwrap();
     until_told(&cluster.start(3).await, 1, "newer data directory").await;
 }
 
@@ -139,7 +139,7 @@ async fn the_only_founder_of_a_cluster_that_has_grown_rejoins_it() {
         .await
         .unwrap();
     let builder =
-        Node::builder(cluster.folder(id)).id(id).joins(founder.cluster_id().unwrap()).listen_on(socket);
+        Node::builder(cluster.directory(id)).id(id).joins(founder.cluster_id().unwrap()).listen_on(socket);
     let joined = builder.config(cluster.config.clone()).start(Words::default()).await.unwrap();
     until(&joined, |status| status.voter && !status.behind).await;
     // The second commit follows the end of the joint membership.
@@ -160,6 +160,6 @@ async fn another_token_is_named_as_the_problem() {
     nodes[1].stop_at_once().await;
     let start = || cluster.builder::<Words>(2).cluster("other").start(Words::default());
     assert!(matches!(start().await, Err(StartError::Data { source: LogError::OtherToken { .. }, .. })));
-    std::fs::remove_dir_all(cluster.folder(2)).unwrap();
+    std::fs::remove_dir_all(cluster.directory(2)).unwrap();
     until_told(&start().await.unwrap(), 1, "another cluster token").await;
 }

@@ -1,4 +1,4 @@
-//! A cluster in one process on free ports and temporary folders, and the state machine of these tests.
+//! A cluster in one process on free ports and temporary directories, and the state machine of these tests.
 
 use std::io::Read;
 use std::net::{Ipv4Addr, TcpListener};
@@ -18,7 +18,7 @@ impl StateMachine for Words {
     type Command = String;
     type Reply = u64;
 
-    fn feature_level_max(&self) -> u16 {
+    fn max_feature_level(&self) -> u16 {
         2
     }
 
@@ -64,7 +64,7 @@ impl Cluster {
             (0..size).map(|_| TcpListener::bind((host, 0)).expect("a free port")).collect();
         let address = |listener: &TcpListener| listener.local_addr().expect("bound").to_string();
         let members = (1..).zip(listeners.iter().map(address)).collect();
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         // Use small log segments, because each node preallocates one at its start. On a busy machine, a shorter election
         // timeout would cause elections, and the default timeouts of requests would expire.
         let (proposal_timeout, read_timeout) = (Duration::from_secs(60), Duration::from_secs(30));
@@ -77,8 +77,8 @@ impl Cluster {
         TcpListener::bind((self.host, 0)).expect("a free port")
     }
 
-    /// The folder of a node.
-    pub(crate) fn folder(&self, id: u64) -> PathBuf {
+    /// The directory of a node.
+    pub(crate) fn directory(&self, id: u64) -> PathBuf {
         self.dir.path().join(format!("n{id}"))
     }
 
@@ -90,8 +90,11 @@ impl Cluster {
     /// Starts a node with `words` as the initial state of its state machine.
     pub(crate) async fn try_start_with(&mut self, id: u64, words: Words) -> Result<Node<Words>, StartError> {
         let config = self.config.clone();
-        let builder =
-            Node::builder(self.folder(id)).id(id).cluster("tests").peers(self.members.clone()).config(config);
+        let builder = Node::builder(self.directory(id))
+            .id(id)
+            .cluster("tests")
+            .peers(self.members.clone())
+            .config(config);
         let place = usize::try_from(id - 1).expect("a small id");
         let builder = match self.listeners[place].take() {
             Some(listener) => {
@@ -103,9 +106,9 @@ impl Cluster {
         builder.start(words).await
     }
 
-    /// Returns a builder for node `id`, with the node's data folder and the settings of this test cluster.
+    /// Returns a builder for node `id`, with the node's data directory and the settings of this test cluster.
     pub(crate) fn builder<S: StateMachine>(&self, id: u64) -> quorate::NodeBuilder<S> {
-        let builder = quorate::Node::<S>::builder(self.folder(id)).id(id).cluster("tests");
+        let builder = quorate::Node::<S>::builder(self.directory(id)).id(id).cluster("tests");
         builder.peers(self.members.clone()).config(self.config.clone())
     }
 

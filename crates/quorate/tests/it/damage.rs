@@ -7,10 +7,10 @@ use quorate::Node;
 use crate::cluster::{Cluster, Words, bounded};
 use crate::snapshots::{propose, small};
 
-/// Flips a bit in each occurrence of `wanted` in the files of `folder`. Returns the number of occurrences.
-fn damage(folder: &Path, wanted: &[u8]) -> usize {
+/// Flips a bit in each occurrence of `wanted` in the files of `directory`. Returns the number of occurrences.
+fn damage(directory: &Path, wanted: &[u8]) -> usize {
     let mut struck = 0;
-    for entry in std::fs::read_dir(folder).expect("the folder is there") {
+    for entry in std::fs::read_dir(directory).expect("the directory is there") {
         let path = entry.expect("it can be listed").path();
         let mut bytes = std::fs::read(&path).expect("it is a file");
         let places: Vec<usize> = bytes
@@ -28,12 +28,12 @@ fn damage(folder: &Path, wanted: &[u8]) -> usize {
     struck
 }
 
-/// Flips a bit in the last piece of each snapshot in a data directory.
+/// Flips a bit in the last chunk of each snapshot in a data directory.
 ///
-/// Searching the file for a command would not work: a piece header can split the command, and whether it does depends on the order in which
+/// Searching the file for a command would not work: a chunk header can split the command, and whether it does depends on the order in which
 /// concurrent proposals were applied.
 fn damage_snapshots(data_dir: &Path) {
-    let files = std::fs::read_dir(data_dir.join("snapshot")).expect("the folder is there");
+    let files = std::fs::read_dir(data_dir.join("snapshot")).expect("the directory is there");
     let snapshots: Vec<_> = files
         .map(|entry| entry.expect("it can be listed").path())
         .filter(|path| path.extension().is_some_and(|kind| kind == "taken" || kind == "received"))
@@ -72,7 +72,7 @@ async fn entries_that_each_disk_has_lost_come_back_from_the_others() {
     for id in 1..=3 {
         let word = format!("word {} ", 3 + 7 * id);
         // A proposal that was retried after an election is in the log twice.
-        assert!(damage(&cluster.folder(id).join("wal"), word.as_bytes()) > 0, "{word}");
+        assert!(damage(&cluster.directory(id).join("wal"), word.as_bytes()) > 0, "{word}");
     }
     let nodes = cluster.start_all().await;
     propose(&nodes[0], 30, 1).await;
@@ -101,7 +101,7 @@ async fn a_snapshot_that_a_disk_has_lost_comes_back_from_the_others() {
     for node in nodes.drain(..) {
         bounded(node.stop_at_once()).await;
     }
-    damage_snapshots(&cluster.folder(3));
+    damage_snapshots(&cluster.directory(3));
     // The node starts first, so that no peer can repair it before the test has seen the damage.
     let mended = cluster.start(3).await;
     bounded(mended.wait(|status| status.state_lost)).await.expect("the node runs");

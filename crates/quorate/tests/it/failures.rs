@@ -1,4 +1,4 @@
-//! The errors that an application receives: for wrong settings, folders and peers, and for defects in its own code.
+//! The errors that an application receives: for wrong settings, directories and peers, and for defects in its own code.
 
 use std::io::Read;
 
@@ -51,7 +51,7 @@ async fn a_node_whose_state_differs_from_that_of_a_quorum_stops_and_says_so() {
     assert_eq!(bounded(sound[0].read(|words| words.0.len())).await, Ok(101));
     // A supervisor restarts the node. It must not serve its state again, but it may start over.
     assert!(matches!(cluster.try_start(3).await, Err(StartError::Data { source: LogError::Diverged, .. })));
-    std::fs::remove_dir_all(cluster.folder(3)).expect("the folder is free");
+    std::fs::remove_dir_all(cluster.directory(3)).expect("the directory is free");
     assert_eq!(bounded(cluster.start(3).await.read(|words| words.0.len())).await, Ok(101));
 }
 
@@ -66,13 +66,13 @@ async fn a_panic_in_a_read_is_the_callers_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_belongs_to_one_process_one_node_and_one_cluster() {
+async fn a_directory_belongs_to_one_process_one_node_and_one_cluster() {
     let mut cluster = Cluster::new(1);
     let node = cluster.start_all().await.remove(0);
     let check = async |id: u64, token: &str| {
-        let builder = Node::builder(cluster.folder(1)).id(id).cluster(token).peers([(id, "127.0.0.1:0")]);
+        let builder = Node::builder(cluster.directory(1)).id(id).cluster(token).peers([(id, "127.0.0.1:0")]);
         match builder.start(Words::default()).await {
-            Ok(_) => panic!("the folder is not free for node {id} of {token}"),
+            Ok(_) => panic!("the directory is not free for node {id} of {token}"),
             Err(StartError::Data { source, .. }) => source,
             Err(other) => panic!("another error: {other}"),
         }
@@ -82,7 +82,7 @@ async fn a_folder_belongs_to_one_process_one_node_and_one_cluster() {
     assert!(matches!(check(1, "others").await, LogError::OtherToken { .. }));
 }
 
-/// Regression test: two of three nodes were started with empty folders, one after the other. They elected a leader and served an empty state, without
+/// Regression test: two of three nodes were started with empty directories, one after the other. They elected a leader and served an empty state, without
 /// the node that had the data (Q22).
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
@@ -93,7 +93,7 @@ async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
     let mut wiped = Vec::new();
     for id in [3, 2] {
         bounded(nodes.pop().expect("three nodes").stop()).await;
-        std::fs::remove_dir_all(cluster.folder(id)).expect("the folder is free");
+        std::fs::remove_dir_all(cluster.directory(id)).expect("the directory is free");
         wiped.push(cluster.start(id).await);
     }
     for node in &wiped {
@@ -105,7 +105,7 @@ async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_that_make_no_sense_are_named() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let check = async |id: u64, members: Vec<(u64, &str)>, wanted: &str| match Node::builder(dir.path())
         .id(id)
         .peers(members)
@@ -122,10 +122,10 @@ async fn settings_that_make_no_sense_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_in_use_and_a_folder_that_cannot_be_made_are_told_apart() {
+async fn a_port_in_use_and_a_directory_that_cannot_be_made_are_told_apart() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let in_use =
         Node::builder(dir.path().join("a")).peers([(1, address.clone())]).start(Words::default()).await;
     match in_use {
@@ -135,8 +135,8 @@ async fn a_port_in_use_and_a_folder_that_cannot_be_made_are_told_apart() {
     }
     let file = dir.path().join("file");
     std::fs::write(&file, "in the way").expect("a file");
-    let no_folder = Node::builder(file.join("data")).start(Words::default()).await;
-    assert!(matches!(no_folder, Err(StartError::Data { source: LogError::NotWritable { .. }, .. })));
+    let no_directory = Node::builder(file.join("data")).start(Words::default()).await;
+    assert!(matches!(no_directory, Err(StartError::Data { source: LogError::NotWritable { .. }, .. })));
 }
 
 /// Reads share the applier's queue with committed entries. When slow reads pile up, new reads are refused, so that the entries still fit.
@@ -221,7 +221,7 @@ impl StateMachine for NewerReplies {
 /// twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reply_that_does_not_decode_is_told_as_applied() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let node = Node::builder(dir.path()).start(NewerReplies::default()).await.expect("the node starts");
     let error = bounded(node.propose("once".into())).await.expect_err("the reply is of a newer version");
     assert_eq!(bounded(node.read(|machine| machine.0)).await, Ok(1));
@@ -304,7 +304,7 @@ impl StateMachine for Checked {
 /// A node calls `StateMachine::check` before it appends a command to the log. So an application can refuse a command that would panic in `apply` (bug Q20).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_the_check_refuses_never_enters_the_log() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let node = Node::builder(dir.path()).start(Checked(Words::default())).await.expect("it starts");
     assert_eq!(bounded(node.propose("one".into())).await, Ok(1));
     let last = async || bounded(node.read_stale(|_| ())).await.expect("the node runs").applied.index;

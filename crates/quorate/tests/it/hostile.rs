@@ -30,7 +30,7 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
         bounded(nodes[0].propose(format!("{number}"))).await.expect("all run");
     }
     nodes.pop().expect("there are three").stop().await;
-    let mut hostile = Hostile::new(&cluster.members, stolen(&cluster.folder(3)));
+    let mut hostile = Hostile::new(&cluster.members, stolen(&cluster.directory(3)));
     let look = |id: NodeId| {
         let node = nodes.iter().find(|node| node.status().node == id.get()).expect("it runs");
         (node.status().term, node.status().last_index)
@@ -54,7 +54,7 @@ async fn no_message_of_a_hostile_member_stops_the_others() {
     let words = bounded(nodes[0].read(|words| words.0.clone())).await.expect("it runs");
     assert_eq!(bounded(nodes[1].read(|words| words.0.clone())).await, Ok(words.clone()));
     assert!((0..200).all(|number| words[number] == number.to_string()), "what was acknowledged is there");
-    // The folders are intact: each node starts again.
+    // The directories are intact: each node starts again.
     for node in nodes {
         node.stop().await;
     }
@@ -72,7 +72,7 @@ async fn a_member_cannot_pass_as_another_one() {
     let mut nodes = cluster.start_all().await;
     all_met(&nodes).await;
     nodes.remove(1).stop().await;
-    let second = stolen(&cluster.folder(2));
+    let second = stolen(&cluster.directory(2));
     let known_to_third = shown_to(second.incarnation, NodeId::new(3));
     let hostile = Hostile::showing(&cluster.members, second, move |_| known_to_third);
     let (to, links) = &hostile.links[0];
@@ -95,7 +95,7 @@ async fn a_member_cannot_pass_as_another_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_peers_send_is_decoded_beside_the_loop() {
     // No other test has a node with this id, so the names of the threads are unique.
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let builder = Node::builder(dir.path()).id(77).cluster("threads");
     let node = builder.peers([(77, "127.0.0.1:0")]).start(Words::default()).await.expect("it starts");
     bounded(node.ready()).await.expect("it runs");

@@ -7,7 +7,7 @@ use quorate::{ClusterError, ClusterRefusal, Node, Role};
 
 use crate::cluster::{BOUND, Cluster, Words, all_met, bounded, hand_over, leader};
 
-/// Starts a node that joins the cluster of `nodes`, with an empty folder and the id that the cluster gave it.
+/// Starts a node that joins the cluster of `nodes`, with an empty directory and the id that the cluster gave it.
 pub(crate) async fn join(
     cluster: &mut Cluster,
     nodes: &[Node<Words>],
@@ -27,7 +27,7 @@ async fn start_joined(
     socket: Option<TcpListener>,
     address: &str,
 ) -> Node<Words> {
-    let builder = Node::builder(cluster.folder(id)).id(id).joins(name).config(cluster.config.clone());
+    let builder = Node::builder(cluster.directory(id)).id(id).joins(name).config(cluster.config.clone());
     let builder = match socket {
         Some(socket) => {
             socket.set_nonblocking(true).expect("a socket that does not block");
@@ -101,7 +101,7 @@ async fn a_cluster_of_one_grows_to_three_and_shrinks_to_another_one() {
     assert_eq!(refused, Err(last_voter));
 }
 
-/// A node has lost its disk and is replaced by a node with a new id. If the old node starts again with an empty data folder, the members refuse it.
+/// A node has lost its disk and is replaced by a node with a new id. If the old node starts again with an empty data directory, the members refuse it.
 /// Known bugs R43 and T23.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
@@ -117,7 +117,7 @@ async fn a_dead_node_is_replaced_in_one_request_and_never_comes_back() {
     bounded(nodes[0].wait(|status| status.peers.iter().all(|peer| peer.node != dead_id)))
         .await
         .expect("it runs");
-    std::fs::remove_dir_all(cluster.folder(dead_id)).expect("its folder is there");
+    std::fs::remove_dir_all(cluster.directory(dead_id)).expect("its directory is there");
     let ghost = cluster.start(dead_id).await;
     let term = nodes[0].status().term;
     assert_eq!(bounded(fourth.propose("served".into())).await, Ok(1));

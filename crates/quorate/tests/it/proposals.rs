@@ -55,18 +55,18 @@ async fn a_single_node_is_a_cluster_and_keeps_its_data() {
     assert_eq!(words(&node).await, ["alone"]);
 }
 
-/// Regression test: the replica ignored the configured `command_bytes_max` and kept its own default of 1 MiB.
+/// Regression test: the replica ignored the configured `max_command_bytes` and kept its own default of 1 MiB.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_may_be_as_large_as_the_configuration_says() {
     let mut cluster = Cluster::new(1);
-    cluster.config.command_bytes_max = 2 << 20;
+    cluster.config.max_command_bytes = 2 << 20;
     cluster.config.segment_bytes = 8 << 20;
     let node = cluster.start(1).await;
     assert_eq!(bounded(node.propose("x".repeat(3 << 19))).await, Ok(1));
-    let (bytes, bytes_max) = (3 << 20, 2 << 20);
+    let (bytes, max_bytes) = (3 << 20, 2 << 20);
     assert_eq!(
         bounded(node.propose("x".repeat(bytes))).await,
-        Err(ProposeError::TooLarge { bytes, bytes_max })
+        Err(ProposeError::TooLarge { bytes, max_bytes })
     );
 }
 
@@ -74,8 +74,8 @@ async fn a_command_may_be_as_large_as_the_configuration_says() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inbox_full_of_bytes_refuses_at_once_and_forgets_nothing_that_it_took() {
     let mut cluster = Cluster::new(1);
-    cluster.config.command_bytes_max = 1 << 20;
-    cluster.config.inbox_bytes_max = 2 << 20;
+    cluster.config.max_command_bytes = 1 << 20;
+    cluster.config.max_inbox_bytes = 2 << 20;
     let node = cluster.start(1).await;
     let callers: Vec<_> = (0..64)
         .map(|_| {
@@ -151,7 +151,7 @@ async fn a_command_above_the_limit_is_refused_before_anything_happens() {
     bounded(node.ready()).await.expect("the node runs");
     let limit = 1 << 20;
     let refused = bounded(node.propose("x".repeat(limit + 1))).await;
-    assert_eq!(refused, Err(ProposeError::TooLarge { bytes: limit + 1, bytes_max: limit }));
+    assert_eq!(refused, Err(ProposeError::TooLarge { bytes: limit + 1, max_bytes: limit }));
     assert_eq!(bounded(node.propose("x".repeat(limit))).await, Ok(1), "the limit itself is allowed");
 }
 

@@ -13,22 +13,22 @@ use quorate_wal::{Content, DataDir, Log, LogOptions, RealDisk};
 
 use crate::cluster::{Cluster, Words, bounded};
 
-/// The state of the folders after each step of a recovery, in order.
+/// The state of the directories after each step of a recovery, in order.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Step {
-    /// The new folder is incomplete: the file NODE is missing.
+    /// The new directory is incomplete: the file NODE is missing.
     HalfWritten,
-    /// The recovery has written the complete data folder of the new cluster, under a temporary name.
+    /// The recovery has written the complete data directory of the new cluster, under a temporary name.
     Written,
-    /// One of the two surviving data folders has the file GIVEN-UP, which prevents a node from starting on that folder.
+    /// One of the two surviving data directories has the file GIVEN-UP, which prevents a node from starting on that directory.
     MarkedOne,
-    /// Both surviving data folders have the file GIVEN-UP, which prevents a node from starting on them.
+    /// Both surviving data directories have the file GIVEN-UP, which prevents a node from starting on them.
     MarkedAll,
-    /// The recovery has renamed the data folder of the new cluster from its temporary name to its final name.
+    /// The recovery has renamed the data directory of the new cluster from its temporary name to its final name.
     Named,
 }
 
-/// Runs a cluster of four nodes, then stops it. Returns copies of two data folders (too few for a quorum) and the cluster's settings.
+/// Runs a cluster of four nodes, then stops it. Returns copies of two data directories (too few for a quorum) and the cluster's settings.
 async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     let mut cluster = Cluster::new(4);
     let nodes = cluster.start_all().await;
@@ -44,15 +44,15 @@ async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     }
     let copied = |id: u64| {
         let to = dir.join(format!("n{id}"));
-        copy(&cluster.folder(id), &to);
+        copy(&cluster.directory(id), &to);
         to
     };
     (vec![copied(1), copied(2)], cluster.config.clone())
 }
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).expect("a new folder");
-    for entry in fs::read_dir(from).expect("a folder").map(|entry| entry.expect("an entry")) {
+    fs::create_dir(to).expect("a new directory");
+    for entry in fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry")) {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
             copy(&from, &to);
@@ -64,7 +64,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Collects the contents of all files under `dir`, except the marker file GIVEN-UP.
 fn contents(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
-    for path in fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path()) {
+    for path in fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path()) {
         if path.is_dir() {
             contents(&path, found);
         } else if !path.ends_with(MARK) {
@@ -78,9 +78,9 @@ fn take_back(to: Step, old: &[PathBuf], into: &Path, beside: &Path) {
     if to < Step::Named {
         fs::rename(into, beside).expect("it has its name");
     }
-    for (folder, marked) in old.iter().zip([Step::MarkedOne, Step::MarkedAll]) {
+    for (directory, marked) in old.iter().zip([Step::MarkedOne, Step::MarkedAll]) {
         if to < marked {
-            fs::remove_file(folder.join(MARK)).expect("it is marked");
+            fs::remove_file(directory.join(MARK)).expect("it is marked");
         }
     }
     if to < Step::Written {
@@ -107,22 +107,22 @@ async fn serves(recovered: &Recovered, config: Config) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
-    let origin = tempfile::tempdir().expect("a folder");
-    let (folders, config) = survivors(origin.path()).await;
+    let origin = tempfile::tempdir().expect("a directory");
+    let (directories, config) = survivors(origin.path()).await;
     for step in [Step::HalfWritten, Step::Written, Step::MarkedOne, Step::MarkedAll, Step::Named] {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let old = ["n1", "n2"].map(|name| dir.path().join(name));
-        for (from, to) in folders.iter().zip(&old) {
+        for (from, to) in directories.iter().zip(&old) {
             copy(from, to);
         }
         let (into, beside) = (dir.path().join("new"), dir.path().join("new.unfinished"));
         let mut before = BTreeMap::new();
-        old.iter().for_each(|folder| contents(folder, &mut before));
+        old.iter().for_each(|directory| contents(directory, &mut before));
         let give_up = Survey::of(&old, 2).best().expect("both are whole").cluster;
         let first = recover(&old, &into, give_up).expect("no quorum is left");
         take_back(step, &old, &into, &beside);
 
-        // A recovery creates a new cluster, and marks the old data folders as given up. Once a folder is marked, a node refuses to start on it. A
+        // A recovery creates a new cluster, and marks the old data directories as given up. Once a directory is marked, a node refuses to start on it. A
         // second recovery into another destination is refused too.
         let is_decided = step >= Step::MarkedOne;
         if is_decided {
@@ -139,26 +139,26 @@ async fn a_recovery_that_is_interrupted_is_finished_by_the_same_call() {
         let again = recover(&old, &into, give_up).unwrap_or_else(|error| panic!("{step:?}: {error}"));
         assert_eq!(again.cluster == first.cluster, is_decided, "{step:?}");
         assert_eq!(again.token == first.token, is_decided, "{step:?}");
-        assert!(into.is_dir() && !beside.exists(), "{step:?}: the new folder has its name");
-        for (folder, survivor) in old.iter().zip(Survey::of(&old, 2).survivors()) {
+        assert!(into.is_dir() && !beside.exists(), "{step:?}: the new directory has its name");
+        for (directory, survivor) in old.iter().zip(Survey::of(&old, 2).survivors()) {
             let found = survivor.found.as_ref().expect("it can be read");
             let mark = found.given_up.as_ref().map(|mark| mark.cluster);
-            assert_eq!(mark, Some(again.cluster), "{step:?}: {} is marked", folder.display());
+            assert_eq!(mark, Some(again.cluster), "{step:?}: {} is marked", directory.display());
         }
         let mut after = BTreeMap::new();
-        old.iter().for_each(|folder| contents(folder, &mut after));
-        assert!(before == after, "{step:?}: the old folders hold what they held");
+        old.iter().for_each(|directory| contents(directory, &mut after));
+        assert!(before == after, "{step:?}: the old directories hold what they held");
         let third = recover(&old, &into, give_up).expect("it is done");
         assert_eq!((third.cluster, &third.token), (again.cluster, &again.token), "{step:?}");
         serves(&again, config.clone()).await;
     }
 }
 
-/// A recovery from a lost quorum crashes before it has marked any data folder of the old cluster as replaced. The nodes of the old cluster can then
+/// A recovery from a lost quorum crashes before it has marked any data directory of the old cluster as replaced. The nodes of the old cluster can then
 /// still start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
-    let origin = tempfile::tempdir().expect("a folder");
+    let origin = tempfile::tempdir().expect("a directory");
     let (old, _) = survivors(origin.path()).await;
     let (into, beside) = (origin.path().join("new"), origin.path().join("new.unfinished"));
     let give_up = Survey::of(&old, 2).best().expect("both are whole").cluster;
@@ -167,7 +167,7 @@ async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
     let node = Node::builder(&old[0]).id(1).cluster("tests").peers((1..=4).map(|id| (id, "127.0.0.1:0")));
     let node = node.start(Words::default()).await.expect("it is a node of the old cluster still");
     bounded(node.stop_at_once()).await;
-    // A recovery does not remove its temporary folder if the folder holds unknown files.
+    // A recovery does not remove its temporary directory if the directory holds unknown files.
     fs::write(beside.join("notes"), "mine").expect("a file");
     let refused = recover(&old, &into, give_up).map(drop);
     assert!(matches!(refused, Err(RecoveryError::Taken { .. })), "{refused:?}");
@@ -178,12 +178,13 @@ async fn a_recovery_that_has_marked_nobody_can_still_be_left() {
 /// read (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn the_term_of_a_new_cluster_follows_its_last_entry() {
-    let origin = tempfile::tempdir().expect("a folder");
+    let origin = tempfile::tempdir().expect("a directory");
     let (old, config) = survivors(origin.path()).await;
     let give_up = Survey::of(&old, 2).best().expect("both are whole").cluster;
     let last = Survey::of(&old, 2).best().expect("both are whole").last();
-    for folder in &old {
-        let dir = DataDir::open(RealDisk::open(folder).expect("it is there")).expect("the node is stopped");
+    for directory in &old {
+        let dir =
+            DataDir::open(RealDisk::open(directory).expect("it is there")).expect("the node is stopped");
         let (mut log, _) =
             Log::open(dir, LogOptions::new(give_up, None)).expect("the node was stopped in order");
         let hard_state = Some(HardState { term: Term(1 << 62), vote: None, behind: false });
@@ -197,5 +198,5 @@ async fn the_term_of_a_new_cluster_follows_its_last_entry() {
     serves(&recovered, config).await;
 }
 
-/// The file that a recovery writes into each surviving data folder of the old cluster. A node refuses to start on a folder with this file.
+/// The file that a recovery writes into each surviving data directory of the old cluster. A node refuses to start on a directory with this file.
 const MARK: &str = "GIVEN-UP";

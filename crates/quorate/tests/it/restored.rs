@@ -1,4 +1,4 @@
-//! A voter starts from an older copy of its data folder, as after the restore of a file system or of a virtual machine. Known bug Q01.
+//! A voter starts from an older copy of its data directory, as after the restore of a file system or of a virtual machine. Known bug Q01.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use quorate::{Node, NodeError};
 use crate::cluster::{Cluster, Words, all_met, bounded, leader};
 
 fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder");
-    for entry in std::fs::read_dir(from).expect("the folder is there") {
+    std::fs::create_dir_all(to).expect("a directory");
+    for entry in std::fs::read_dir(from).expect("the directory is there") {
         let entry = entry.expect("it can be read");
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
@@ -21,7 +21,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Prepares three nodes, of which only the first, the leader, has the last 20 writes. The second is stopped, and its folder
+/// Prepares three nodes, of which only the first, the leader, has the last 20 writes. The second is stopped, and its directory
 /// is replaced by an older copy. If `running` is set, that copy was taken while the node ran. The third was stopped before
 /// the writes. Returns the cluster, the leader and the three node ids.
 async fn restored(running: bool) -> (Cluster, Node<Words>, [u64; 3]) {
@@ -32,13 +32,13 @@ async fn restored(running: bool) -> (Cluster, Node<Words>, [u64; 3]) {
     let first = nodes.remove(leader(&nodes).await);
     let [second, third] = [nodes.remove(0), nodes.remove(0)];
     let [one, two, three] = [&first, &second, &third].map(|node| node.status().node);
-    let image = cluster.folder(9);
+    let image = cluster.directory(9);
     let second = if running {
-        copy(&cluster.folder(two), &image);
+        copy(&cluster.directory(two), &image);
         second
     } else {
         bounded(second.stop()).await;
-        copy(&cluster.folder(two), &image);
+        copy(&cluster.directory(two), &image);
         let second = cluster.start(two).await;
         all_met(&[first.clone(), second.clone(), third.clone()]).await;
         second
@@ -48,8 +48,8 @@ async fn restored(running: bool) -> (Cluster, Node<Words>, [u64; 3]) {
         bounded(first.propose(format!("{n}"))).await.expect("two of three nodes are a quorum");
     }
     bounded(second.stop()).await;
-    std::fs::remove_dir_all(cluster.folder(two)).expect("the folder is free");
-    std::fs::rename(image, cluster.folder(two)).expect("the image takes its place");
+    std::fs::remove_dir_all(cluster.directory(two)).expect("the directory is free");
+    std::fs::rename(image, cluster.directory(two)).expect("the image takes its place");
     (cluster, first, [one, two, three])
 }
 
@@ -98,7 +98,7 @@ async fn without_the_only_node_that_has_the_writes_nobody_leads() {
     bounded(second.wait(|status| !status.behind)).await.expect("the node runs");
 }
 
-/// Two nodes run on copies of one data folder. The node that started later continues, and the other stops with `Superseded`.
+/// Two nodes run on copies of one data directory. The node that started later continues, and the other stops with `Superseded`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_older_of_two_processes_on_copies_stops() {
     let mut cluster = Cluster::new(3);
@@ -106,8 +106,8 @@ async fn the_older_of_two_processes_on_copies_stops() {
     all_met(&nodes).await;
     let follower = (leader(&nodes).await + 1) % 3;
     let id = nodes[follower].status().node;
-    let image = cluster.folder(9);
-    copy(&cluster.folder(id), &image);
+    let image = cluster.directory(9);
+    copy(&cluster.directory(id), &image);
     let members = cluster.members.clone();
     let builder = Node::builder(&image).id(id).cluster("tests").peers(members).listen_on(cluster.socket());
     let newer = builder.start(Words::default()).await.expect("the copy starts");

@@ -7,13 +7,13 @@ use quorate::{Config, Node};
 
 use crate::cluster::{Cluster, Words, bounded, leader};
 
-/// Configures the cluster to take a snapshot after about 16 KiB of log. Snapshots are sent in small pieces, and log segments are small too (128 KiB).
+/// Configures the cluster to take a snapshot after about 16 KiB of log. Snapshots are sent in small chunks, and log segments are small too (128 KiB).
 pub(crate) fn small(cluster: &mut Cluster) {
     cluster.config = Config {
-        command_bytes_max: 1024,
+        max_command_bytes: 1024,
         segment_bytes: 128 << 10,
-        snapshot_log_bytes_min: 16 << 10,
-        snapshot_piece_bytes: 1000,
+        min_snapshot_log_bytes: 16 << 10,
+        snapshot_chunk_bytes: 1000,
         ..cluster.config.clone()
     };
 }
@@ -32,8 +32,8 @@ pub(crate) async fn propose(node: &Node<Words>, from: usize, count: usize) {
     }
 }
 
-fn files(folder: &Path) -> Vec<String> {
-    let names = std::fs::read_dir(folder).expect("the folder is there");
+fn files(directory: &Path) -> Vec<String> {
+    let names = std::fs::read_dir(directory).expect("the directory is there");
     names.map(|entry| entry.expect("it can be listed").file_name().to_string_lossy().into_owned()).collect()
 }
 
@@ -43,20 +43,20 @@ async fn the_log_stays_bounded_and_a_restart_begins_with_the_newest_snapshot() {
     small(&mut cluster);
     let node = cluster.start(1).await;
     bounded(node.ready()).await.expect("the node runs");
-    let mut segments_max = 0;
+    let mut max_segments = 0;
     for round in 0..20 {
         propose(&node, round * 150, 150).await;
-        segments_max = segments_max.max(files(&cluster.folder(1).join("wal")).len());
+        max_segments = max_segments.max(files(&cluster.directory(1).join("wal")).len());
     }
     let told: Vec<String> = bounded(node.read(|words| words.0.clone())).await.expect("the node runs");
-    assert!(told.len() == 3000 && segments_max < 40, "{} words, {segments_max} segments", told.len());
+    assert!(told.len() == 3000 && max_segments < 40, "{} words, {max_segments} segments", told.len());
     // Snapshots are written and the log is compacted in the background.
     bounded(node.wait(|status| status.base_index > 0)).await.expect("the node runs");
     bounded(node.stop()).await;
 
-    let snapshots = files(&cluster.folder(1).join("snapshot"));
+    let snapshots = files(&cluster.directory(1).join("snapshot"));
     assert!((1..=2).contains(&snapshots.len()), "{snapshots:?}");
-    assert!(!cluster.folder(1).join("wal/0000000000000001.seg").exists(), "the front of the log is gone");
+    assert!(!cluster.directory(1).join("wal/0000000000000001.seg").exists(), "the front of the log is gone");
     let node = cluster.start(1).await;
     let status = node.status();
     assert!(status.base_index > 0 && status.snapshot_index >= status.base_index, "{status:?}");

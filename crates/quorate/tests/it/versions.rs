@@ -6,12 +6,12 @@ use quorate::{Context, Node, NodeError, Snapshot, StateMachine};
 use crate::cluster::{Cluster, Words, bounded};
 use crate::snapshots::{propose, small};
 
-/// `Config::validate` refuses a `wire_version_max` that this release does not know.
+/// `Config::validate` refuses a `max_wire_version` that this release does not know.
 #[test]
 fn a_version_that_is_not_known_is_no_setting() {
-    let newer = quorate::Config { wire_version_max: u16::MAX, ..quorate::Config::default() };
+    let newer = quorate::Config { max_wire_version: u16::MAX, ..quorate::Config::default() };
     let verdict = newer.validate().expect_err("no such version exists");
-    assert!(verdict.contains("wire_version_max"), "{verdict}");
+    assert!(verdict.contains("max_wire_version"), "{verdict}");
 }
 
 /// The state machine `Words` as of the previous release: it understands only feature level 1.
@@ -50,7 +50,7 @@ async fn the_feature_level_rises_when_every_member_understands_it_and_an_older_b
     let mut cluster = Cluster::new(3);
     let first = cluster.start(1).await;
     let second = cluster.start(2).await;
-    cluster.config.feature_level_max = Some(1);
+    cluster.config.max_feature_level = Some(1);
     let held = cluster.start(3).await;
     bounded(held.ready()).await.expect("the node runs");
     for n in 0..20 {
@@ -58,12 +58,12 @@ async fn the_feature_level_rises_when_every_member_understands_it_and_an_older_b
     }
     let nodes = [first, second, held];
     at_level(&nodes, 1).await;
-    let said: Vec<u64> = nodes.iter().map(|node| node.status().feature_level_max).collect();
+    let said: Vec<u64> = nodes.iter().map(|node| node.status().max_feature_level).collect();
     assert_eq!(said, [2, 2, 1]);
     let [first, second, held] = nodes;
     bounded(held.stop()).await;
     drop(held);
-    cluster.config.feature_level_max = None;
+    cluster.config.max_feature_level = None;
     let third = cluster.start(3).await;
     at_level(&[first.clone(), second.clone(), third.clone()], 2).await;
     bounded(third.stop()).await;
@@ -106,8 +106,8 @@ async fn an_older_binary_says_that_the_snapshot_on_its_disk_is_too_new_and_chang
     let said = refused.to_string();
     assert!(said.contains("feature level 2") && said.contains("newer binary"), "{said}");
     assert!(!said.contains("damaged") && !said.contains("replace"), "{said}");
-    let folders = [cluster.folder(1)];
-    let refused = Survey::of(&folders, 1)
+    let directories = [cluster.directory(1)];
+    let refused = Survey::of(&directories, 1)
         .check(None)
         .expect_err("nor can a recovery with it use the state")
         .to_string();
@@ -123,7 +123,7 @@ async fn an_older_binary_does_not_fetch_a_snapshot_that_is_too_new() {
     let (id, said) = join_until_stopped(&cluster, &node, Before(Words::default())).await;
     assert!(said.contains("feature level 2") && said.contains("newer binary"), "{said}");
     assert!(said.contains("nothing is wrong with"), "{said}");
-    let left = std::fs::read_dir(cluster.folder(id).join("snapshot")).expect("a folder").count();
+    let left = std::fs::read_dir(cluster.directory(id).join("snapshot")).expect("a directory").count();
     assert_eq!(left, 0, "nothing was fetched");
 }
 
@@ -134,7 +134,7 @@ impl StateMachine for Changed {
     type Command = String;
     type Reply = ();
 
-    fn feature_level_max(&self) -> u16 {
+    fn max_feature_level(&self) -> u16 {
         2
     }
 
@@ -179,10 +179,10 @@ async fn join_until_stopped<S: StateMachine>(
     let address = socket.local_addr().expect("it is bound").to_string();
     let id = bounded(leader.add_member(&address, None, false, None)).await.expect("it is added");
     socket.set_nonblocking(true).expect("a socket that does not block");
-    let builder = Node::builder(cluster.folder(id))
+    let builder = Node::builder(cluster.directory(id))
         .id(id)
         .joins(leader.cluster_id().expect("the cluster runs"))
         .listen_on(socket);
-    let joined = builder.config(cluster.config.clone()).start(machine).await.expect("its folder is empty");
+    let joined = builder.config(cluster.config.clone()).start(machine).await.expect("its directory is empty");
     (id, bounded(joined.stopped()).await.to_string())
 }

@@ -378,7 +378,7 @@ impl Cluster {
         while let Some(fetch) = self.nodes.get_mut(&id(number)).expect("the node exists").fetches.pop_front()
         {
             let entries = &self.node(number).disk.entries[place(fetch.from)..=place(fetch.through)];
-            let count = (fetch.bytes_max / 100).clamp(1, entries.len());
+            let count = (fetch.max_bytes / 100).clamp(1, entries.len());
             let entries = entries[..count].to_vec();
             let damaged = &self.node(number).disk.damaged;
             assert!(

@@ -7,7 +7,7 @@ use quorate_raft::codec::DecodeError;
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::message::{Envelope, Ground, Loss, Message, Standing};
-use quorate_raft::types::{EntryId, Index, NODE_ID_MAX, Term};
+use quorate_raft::types::{EntryId, Index, MAX_NODE_ID, Term};
 
 use crate::chance::Chance;
 use crate::cluster::id;
@@ -69,7 +69,7 @@ fn envelopes() -> Vec<Envelope> {
     ];
     messages
         .into_iter()
-        .map(|message| Envelope { from: id(1), to: id(NODE_ID_MAX), term: Term(4), message })
+        .map(|message| Envelope { from: id(1), to: id(MAX_NODE_ID), term: Term(4), message })
         .collect()
 }
 

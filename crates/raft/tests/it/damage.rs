@@ -315,7 +315,7 @@ fn a_peer_gives_back_what_fits_one_message_and_reads_for_one_at_a_time() {
     let hard_state = HardState { term: Term(1), vote: None, behind: false };
     let mut stored = Stored::of_entries(hard_state, entries.clone());
     stored.tail.drain(..30);
-    let mut raft = Raft::new(Config { append_bytes_max: 500, ..small_config(1) }, stored);
+    let mut raft = Raft::new(Config { max_append_bytes: 500, ..small_config(1) }, stored);
     let mut ask = |from: u64, wanted: &[(u64, u64)]| {
         let wanted = wanted.iter().map(|(term, index)| EntryId::new(*term, *index)).collect();
         let message = Message::RepairRequest { wanted, state_behind: None };
@@ -338,7 +338,7 @@ fn a_peer_gives_back_what_fits_one_message_and_reads_for_one_at_a_time() {
     );
     let ready = ask(2, &[(1, 5), (1, 6), (1, 7), (1, 9)]);
     let fetch =
-        Fetch { peer: id(2), purpose: FetchFor::Repair, from: Index(5), through: Index(7), bytes_max: 500 };
+        Fetch { peer: id(2), purpose: FetchFor::Repair, from: Index(5), through: Index(7), max_bytes: 500 };
     assert_eq!(ready.fetches, [fetch]);
     let ready = ask(3, &[(1, 5)]);
     assert!(ready.fetches.is_empty() && ready.send.is_empty(), "one read at a time: it asks again");

@@ -11,9 +11,9 @@ use quorate_sim::golden;
 
 #[test]
 fn golden_scripts_give_the_output_that_they_name() {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden");
-    let mut paths: Vec<PathBuf> = fs::read_dir(&folder)
-        .expect("the folder is there")
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden");
+    let mut paths: Vec<PathBuf> = fs::read_dir(&directory)
+        .expect("the directory is there")
         .map(|entry| entry.expect("it lists").path())
         .collect();
     paths.sort();

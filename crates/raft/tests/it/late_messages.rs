@@ -304,8 +304,8 @@ fn leader_with_a_tiny_window() -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::of_voters([id(1), id(2), id(3)]))];
     let mut cluster = Cluster::of_logs((1..=3).map(|number| {
         let mut config = small_config(number);
-        config.window_bytes_max = 1;
-        config.append_bytes_max = 300;
+        config.max_window_bytes = 1;
+        config.max_append_bytes = 300;
         (config, HardState::default(), bootstrap.clone())
     }));
     cluster.elect(1);

@@ -95,7 +95,7 @@ fn s6_4_1_the_lease_is_counted_from_the_sending_of_the_round() {
 #[test]
 fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
     let lease_us =
-        |percent| LeaseConfig { promise_us: 0, clock_drift_max_percent: percent }.lease_us(1_000_000);
+        |percent| LeaseConfig { promise_us: 0, max_clock_drift_percent: percent }.lease_us(1_000_000);
     assert_eq!(lease_us(1), 989_099);
     assert_eq!(lease_us(10), 908_090);
     assert_eq!(lease_us(100), 499_000);

@@ -27,8 +27,8 @@ fn propose(cluster: &mut Cluster, ticket: u64, bytes: usize) {
 }
 
 #[test]
-fn a_command_above_command_bytes_max_is_refused() {
-    let mut cluster = cluster_with(|config| config.command_bytes_max = 100);
+fn a_command_above_max_command_bytes_is_refused() {
+    let mut cluster = cluster_with(|config| config.max_command_bytes = 100);
     propose(&mut cluster, 1, 100);
     propose(&mut cluster, 2, 101);
     assert_eq!(cluster.node(1).accepted.len(), 1);
@@ -36,8 +36,8 @@ fn a_command_above_command_bytes_max_is_refused() {
 }
 
 #[test]
-fn proposals_above_uncommitted_bytes_max_are_refused_until_some_commit() {
-    let mut cluster = cluster_with(|config| config.uncommitted_bytes_max = 1_000);
+fn proposals_above_max_uncommitted_bytes_are_refused_until_some_commit() {
+    let mut cluster = cluster_with(|config| config.max_uncommitted_bytes = 1_000);
     cluster.cut(1);
     propose(&mut cluster, 0, 5_000);
     assert_eq!(cluster.node(1).accepted.len(), 1, "one command is always taken");
@@ -53,8 +53,8 @@ fn proposals_above_uncommitted_bytes_max_are_refused_until_some_commit() {
 fn the_window_in_flight_is_bounded_in_messages_and_in_bytes() {
     for (appends, bytes, expected) in [(3, 100_000, 3), (100, 400, 2)] {
         let mut cluster = cluster_with(|config| {
-            config.inflight_appends_max = appends;
-            config.inflight_bytes_max = bytes;
+            config.max_inflight_appends = appends;
+            config.max_inflight_bytes = bytes;
         });
         cluster.cut(2);
         for ticket in 0..50 {
@@ -70,8 +70,8 @@ fn the_window_in_flight_is_bounded_in_messages_and_in_bytes() {
 }
 
 #[test]
-fn a_message_holds_at_most_append_bytes_max_but_always_one_entry() {
-    let mut cluster = cluster_with(|config| config.append_bytes_max = 1_000);
+fn a_message_holds_at_most_max_append_bytes_but_always_one_entry() {
+    let mut cluster = cluster_with(|config| config.max_append_bytes = 1_000);
     let proposals = [5_000, 100, 100, 100, 100, 100, 100, 100, 100];
     let proposal =
         |bytes: usize| Input::Propose { ticket: 0, command: Bytes::from(vec![0; bytes]), timestamp_ms: 0 };
@@ -86,8 +86,8 @@ fn a_message_holds_at_most_append_bytes_max_but_always_one_entry() {
 }
 
 #[test]
-fn reads_above_reads_len_max_are_refused() {
-    let mut cluster = cluster_with(|config| config.reads_len_max = 2);
+fn reads_above_max_reads_len_are_refused() {
+    let mut cluster = cluster_with(|config| config.max_reads_len = 2);
     cluster.turn(1, (1..=3).map(|ticket| Input::ReadIndex { ticket }).collect());
     assert_eq!(cluster.node(1).refused, [(3, Refusal::Overloaded)]);
     cluster.settle();
@@ -97,15 +97,15 @@ fn reads_above_reads_len_max_are_refused() {
     assert_eq!(cluster.node(1).reads.len(), 3);
 }
 
-/// The entries in memory may exceed `window_bytes_max`, because only persisted and applied entries are evicted. Once committed entries use about
+/// The entries in memory may exceed `max_window_bytes`, because only persisted and applied entries are evicted. Once committed entries use about
 /// twice that limit, the leader refuses proposals, and a follower takes no entries until it has applied some. Meanwhile leader and follower exchange
 /// no useless messages.
 #[test]
 fn the_window_in_memory_is_bounded() {
     let limit = 10_000;
     let mut cluster = cluster_with(|config| {
-        config.window_bytes_max = limit;
-        config.append_bytes_max = 2_000;
+        config.max_window_bytes = limit;
+        config.max_append_bytes = 2_000;
     });
     cluster.slow_appliers = [id(3)].into();
     for ticket in 0..100 {
@@ -145,12 +145,12 @@ fn a_configuration_whose_limits_do_not_fit_together_is_refused_with_what_to_do()
         |config| config.heartbeat_ticks = 0,
         |config| config.election_timeout_ticks = 3,
         |config| config.election_timeout_ticks = u64::MAX,
-        |config| config.append_bytes_max = 0,
-        |config| config.inflight_appends_max = 0,
-        |config| config.inflight_bytes_max = 0,
-        |config| config.uncommitted_bytes_max = 0,
-        |config| config.window_bytes_max = 0,
-        |config| config.reads_len_max = 0,
+        |config| config.max_append_bytes = 0,
+        |config| config.max_inflight_appends = 0,
+        |config| config.max_inflight_bytes = 0,
+        |config| config.max_uncommitted_bytes = 0,
+        |config| config.max_window_bytes = 0,
+        |config| config.max_reads_len = 0,
     ];
     for change in changes {
         let mut config = good.clone();
@@ -200,7 +200,7 @@ fn a_leader_whose_disk_owes_a_read_gives_way_after_four_election_timeouts() {
 
 #[test]
 fn only_entries_that_a_peer_needs_fill_the_window() {
-    let mut cluster = cluster_with(|config| config.window_bytes_max = 64 << 20);
+    let mut cluster = cluster_with(|config| config.max_window_bytes = 64 << 20);
     let mebibytes = |cluster: &Cluster, node| cluster.raft(node).status().window_bytes >> 20;
     cluster.crash(3);
     for ticket in 0..20 {

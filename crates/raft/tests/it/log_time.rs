@@ -6,7 +6,7 @@ use quorate_raft::ready::{Fact, Input};
 
 use crate::cluster::{Cluster, heartbeat_answer, id, small_config};
 
-/// The allowed clock skew in milliseconds: the default of `Config::clock_skew_max_ms`.
+/// The allowed clock skew in milliseconds: the default of `Config::max_clock_skew_ms`.
 const BOUND_MS: u64 = 1_000;
 /// The correct wall clock time in these tests, in milliseconds since 1970.
 const NOON_MS: u64 = 1_790_000_000_000;

@@ -1,11 +1,11 @@
 //! Membership changes (thesis chapter 4), one test for each rule. Races are tested in the golden scripts and in the simulator.
 
 use quorate_raft::entry::Membership;
-use quorate_raft::membership::{Change, ClusterRefusal, ID_STEP_MAX, MEMBERS_COUNT_MAX};
+use quorate_raft::membership::{Change, ClusterRefusal, MAX_ID_STEP, MAX_MEMBERS_COUNT};
 use quorate_raft::message::{Ground, Message};
 use quorate_raft::ready::{ClusterEnd, Fact, Input};
 use quorate_raft::status::Role;
-use quorate_raft::types::{EntryId, Index, NODE_ID_MAX, NodeId, Term};
+use quorate_raft::types::{EntryId, Index, MAX_NODE_ID, NodeId, Term};
 
 use crate::cluster::{Cluster, id};
 
@@ -179,7 +179,7 @@ fn s4_1_a_node_that_joins_was_not_removed_by_members_of_before() {
     for number in 1..=3 {
         let node = cluster.nodes.get_mut(&id(number)).expect("it is there");
         // A small limit, so that the joining node receives the log in many messages.
-        node.config.append_bytes_max = 200;
+        node.config.max_append_bytes = 200;
         cluster.crash(number);
         cluster.restart(number);
     }
@@ -256,11 +256,11 @@ fn s4_an_id_out_of_its_bounds_is_refused() {
     assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "there is no such id");
     let membership = Membership::of_voters([id(1)]);
     let add = |membership: &Membership, node: u64| membership.after(&add(node));
-    for too_far in [NODE_ID_MAX, 2 + ID_STEP_MAX] {
+    for too_far in [MAX_NODE_ID, 2 + MAX_ID_STEP] {
         assert_eq!(add(&membership, too_far), Err(ClusterRefusal::IdInvalid));
     }
-    assert!(add(&membership, 1 + ID_STEP_MAX).is_ok());
-    let exhausted = Membership { id_given: NODE_ID_MAX, ..membership };
+    assert!(add(&membership, 1 + MAX_ID_STEP).is_ok());
+    let exhausted = Membership { id_given: MAX_NODE_ID, ..membership };
     let next = Change::Add { node: None, address: "n:1".into(), voter: false, replaces: None };
     assert_eq!(exhausted.after(&next), Err(ClusterRefusal::IdInvalid));
 }
@@ -392,12 +392,12 @@ fn s4_a_node_that_knows_of_no_members_votes() {
 #[test]
 fn s4_no_more_members_than_the_bound() {
     let mut membership = Membership::of_voters([id(1)]);
-    for _ in 1..MEMBERS_COUNT_MAX {
+    for _ in 1..MAX_MEMBERS_COUNT {
         let address = format!("n{}:1", membership.id_last() + 1);
         let change = Change::Add { node: None, address, voter: false, replaces: None };
         membership = membership.after(&change).expect("there is room").expect("it is new");
     }
-    assert_eq!(membership.members().len(), MEMBERS_COUNT_MAX);
+    assert_eq!(membership.members().len(), MAX_MEMBERS_COUNT);
     let change = Change::Add { node: None, address: "one more:1".into(), voter: false, replaces: None };
     assert_eq!(membership.after(&change), Err(ClusterRefusal::TooMany));
 }

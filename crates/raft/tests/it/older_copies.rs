@@ -1,4 +1,4 @@
-//! A voter whose data folder is an older copy holds less than it acknowledged. It neither votes nor counts until it has caught up. Known bug Q01.
+//! A voter whose data directory is an older copy holds less than it acknowledged. It neither votes nor counts until it has caught up. Known bug Q01.
 
 use quorate_raft::message::{Envelope, Ground, Loss, Message};
 use quorate_raft::raft::Raft;
@@ -110,7 +110,7 @@ fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
     assert!(cluster.raft(2).is_behind());
 }
 
-/// Node 2 runs on an older copy of its data folder. Its last entry has index 3 and term 2. A heartbeat says that node 2 has acknowledged an entry
+/// Node 2 runs on an older copy of its data directory. Its last entry has index 3 and term 2. A heartbeat says that node 2 has acknowledged an entry
 /// with index 3 and term 3. Node 2 must not commit its outdated entry.
 #[test]
 fn a_heartbeat_that_shows_a_loss_commits_nothing() {
@@ -120,7 +120,7 @@ fn a_heartbeat_that_shows_a_loss_commits_nothing() {
     assert_eq!(cluster.raft(2).commit_index(), Index(0));
 }
 
-/// Node 2 acknowledges an entry of the new leader, and is then restored from an older copy of its data folder. The copy holds an entry of a former
+/// Node 2 acknowledges an entry of the new leader, and is then restored from an older copy of its data directory. The copy holds an entry of a former
 /// leader at the same index. Node 2 must not commit that outdated entry, even if it does not yet know that it has lost data.
 #[test]
 fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
@@ -150,7 +150,7 @@ fn a_node_writes_its_loss_down_before_it_tells_the_leader() {
     }
 }
 
-/// A node grants a vote, and learns in the same turn that its data folder is an older copy. The vote must not be sent.
+/// A node grants a vote, and learns in the same turn that its data directory is an older copy. The vote must not be sent.
 #[test]
 fn a_node_that_learns_of_its_loss_takes_back_the_vote_that_it_was_about_to_give() {
     let mut cluster = Cluster::new(3);
@@ -279,7 +279,7 @@ fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     assert!(matches!(answers[0].message, Message::VoteResponse { granted: false, .. }));
 }
 
-/// A peer reports that the node's data folder is an older copy. The node refuses to vote until it has caught up.
+/// A peer reports that the node's data directory is an older copy. The node refuses to vote until it has caught up.
 #[test]
 fn a_node_that_its_peers_call_an_older_copy_is_behind() {
     let mut cluster = Cluster::new(3);
@@ -393,7 +393,7 @@ fn of_two_voters_the_one_that_is_behind_elects_the_other() {
     assert!(!cluster.raft(1).is_behind());
 }
 
-/// A restarted node waits before it votes. This gives the peers time to report that the node's data folder is an older copy.
+/// A restarted node waits before it votes. This gives the peers time to report that the node's data directory is an older copy.
 #[test]
 fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election_timeout() {
     let granted = |prepare: &dyn Fn(&mut Cluster)| {
@@ -419,7 +419,7 @@ fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election
     }));
 }
 
-/// A single voter campaigns right after its start: it has no peer that could report that its data folder is an older copy.
+/// A single voter campaigns right after its start: it has no peer that could report that its data directory is an older copy.
 #[test]
 fn a_single_voter_does_not_wait() {
     let mut cluster = Cluster::new(1);

@@ -99,12 +99,12 @@ fn run(seed: u64) -> Cluster {
 fn random_config(node: u64, chance: &mut Chance) -> Config {
     Config {
         seed: chance.bits(),
-        append_bytes_max: [1, 200, 100_000][chance.below(3)],
-        inflight_appends_max: [1, 2, 100][chance.below(3)],
-        inflight_bytes_max: [1, 500, 100_000][chance.below(3)],
-        window_bytes_max: [1, 500, 100_000][chance.below(3)],
-        uncommitted_bytes_max: [300, 100_000][chance.below(2)],
-        reads_len_max: 5,
+        max_append_bytes: [1, 200, 100_000][chance.below(3)],
+        max_inflight_appends: [1, 2, 100][chance.below(3)],
+        max_inflight_bytes: [1, 500, 100_000][chance.below(3)],
+        max_window_bytes: [1, 500, 100_000][chance.below(3)],
+        max_uncommitted_bytes: [300, 100_000][chance.below(2)],
+        max_reads_len: 5,
         ..small_config(node)
     }
 }

@@ -39,7 +39,7 @@ fn without_faults_everything_is_answered() {
 /// Lost messages are sent again, and duplicate messages change nothing. Known bugs R32 and R67.
 #[test]
 fn loss_and_repetition_neither_lose_nor_double_a_proposal() {
-    let faults = Faults { loss_percent: 10, repeat_percent: 20, delay_ms_max: 10, ..Faults::none() };
+    let faults = Faults { loss_percent: 10, repeat_percent: 20, max_delay_ms: 10, ..Faults::none() };
     check(0..6, &faults, 80, &["proposals answered", "reads served"]);
 }
 
@@ -49,9 +49,9 @@ fn a_change_of_leader_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_rea
     let faults = Faults {
         loss_percent: 2,
         repeat_percent: 5,
-        delay_ms_max: 10,
-        disk_ms_max: 5,
-        apply_ms_max: 5,
+        max_delay_ms: 10,
+        max_disk_ms: 5,
+        max_apply_ms: 5,
         cut_permille: 4,
         ..Faults::none()
     };
@@ -64,9 +64,9 @@ fn a_restart_neither_loses_nor_doubles_a_proposal_nor_serves_an_old_read() {
     let faults = Faults {
         loss_percent: 2,
         repeat_percent: 10,
-        delay_ms_max: 10,
-        disk_ms_max: 10,
-        apply_ms_max: 10,
+        max_delay_ms: 10,
+        max_disk_ms: 10,
+        max_apply_ms: 10,
         cut_permille: 1,
         crash_permille: 4,
         ..Faults::none()
@@ -79,9 +79,9 @@ fn full_queues_refuse_and_everything_else_is_answered() {
     let faults = Faults {
         loss_percent: 5,
         repeat_percent: 5,
-        delay_ms_max: 20,
-        disk_ms_max: 30,
-        apply_ms_max: 40,
+        max_delay_ms: 20,
+        max_disk_ms: 30,
+        max_apply_ms: 40,
         cut_permille: 2,
         crash_permille: 2,
         small: true,
@@ -95,7 +95,7 @@ fn full_queues_refuse_and_everything_else_is_answered() {
 fn proposals_that_run_out_of_time_say_what_they_know() {
     let faults = Faults {
         loss_percent: 20,
-        delay_ms_max: 30,
+        max_delay_ms: 30,
         cut_permille: 8,
         crash_permille: 2,
         proposal_timeout_ticks: 100,
@@ -107,15 +107,15 @@ fn proposals_that_run_out_of_time_say_what_they_know() {
 /// With a small session table, new sessions close old ones all the time. Requests of closed sessions are refused and never applied twice.
 #[test]
 fn forgotten_sessions_never_double_a_proposal() {
-    let limits = SessionLimits { sessions_len_max: 2, ..SessionLimits::default() };
-    let faults = Faults { delay_ms_max: 3, limits, ..Faults::none() };
+    let limits = SessionLimits { max_sessions_len: 2, ..SessionLimits::default() };
+    let faults = Faults { max_delay_ms: 3, limits, ..Faults::none() };
     check(500..503, &faults, 60, &["proposals answered", "session unknown"]);
 }
 
 /// The cluster has closed the node's own session. One proposal has an unknown outcome, and the next one uses a new session.
 #[test]
 fn a_forgotten_session_is_replaced() {
-    let limits = SessionLimits { sessions_len_max: 4, ..SessionLimits::default() };
+    let limits = SessionLimits { max_sessions_len: 4, ..SessionLimits::default() };
     for at_leader in [true, false] {
         let mut cluster = Cluster::new(3, Faults { limits: limits.clone(), ..Faults::none() });
         cluster.run(500, 0);

@@ -8,7 +8,7 @@ use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::cluster::{ClusterError, ClusterRequest};
-use quorate_replica::command_codec::ENVELOPE_BYTES_MAX;
+use quorate_replica::command_codec::MAX_ENVELOPE_BYTES;
 use quorate_replica::divergence::StateMark;
 use quorate_replica::effect::Answered;
 use quorate_replica::error::ProposeError;
@@ -72,7 +72,7 @@ fn answers() -> Vec<ForwardAnswer> {
         ProposeError::NoLeader { leader: None },
         ProposeError::NoLeader { leader: Some(node) },
         ProposeError::Overloaded,
-        ProposeError::TooLarge { bytes: 9, bytes_max: 8 },
+        ProposeError::TooLarge { bytes: 9, max_bytes: 8 },
         ProposeError::TimedOut,
         ProposeError::Forgotten,
         ProposeError::SessionUnknown,
@@ -113,11 +113,11 @@ fn messages() -> Vec<PeerMessage> {
         PeerMessage::ForwardRead { ticket: Ticket(8) },
         PeerMessage::StatusRequest { ticket: Ticket(9) },
         PeerMessage::StatusReply { ticket: Ticket(9), status: Bytes::from_static(b"fine") },
-        PeerMessage::SnapshotAsk { last: EntryId::new(3, 9), piece: 7 },
-        PeerMessage::SnapshotPiece {
+        PeerMessage::SnapshotAsk { last: EntryId::new(3, 9), chunk: 7 },
+        PeerMessage::SnapshotChunk {
             name: SnapshotName { last: EntryId::new(3, 9), bytes: 1 << 40, check: 77 },
-            piece: 8,
-            bytes: Bytes::from_static(b"a piece"),
+            chunk: 8,
+            bytes: Bytes::from_static(b"a chunk"),
         },
         PeerMessage::SnapshotGone { last: EntryId::new(3, 9) },
         PeerMessage::SnapshotFetching { last: EntryId::new(3, 9) },
@@ -161,7 +161,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
         ClusterRefusal::NoQuorum { silent: vec![node, NodeId::new(9)] },
         ClusterRefusal::LevelTooLow {
             level: Level { engine: 1, machine: 3 },
-            level_max: Level { engine: 2, machine: 2 },
+            max_level: Level { engine: 2, machine: 2 },
         },
         ClusterRefusal::NotVoter(node),
         ClusterRefusal::TransferUnderWay { to: node },
@@ -180,7 +180,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
     let requests = [None, Some(node)].map(|to| ClusterRequest::Transfer { to }).into_iter();
     let joins = changes
         .clone()
-        .map(|change| ClusterRequest::Join { change, level_max: Level { engine: 1, machine: 7 } });
+        .map(|change| ClusterRequest::Join { change, max_level: Level { engine: 1, machine: 7 } });
     let requests = requests.chain(changes.map(ClusterRequest::Change)).chain(joins);
     let requests = requests.map(|request| PeerMessage::ClusterRequest { ticket, request });
     let introduced = vec![(node, "żółw:1".to_owned()), (NodeId::new(4), String::new())];
@@ -192,7 +192,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
 fn every_envelope_comes_back_and_its_body_is_not_copied() {
     for envelope in envelopes() {
         let bytes = envelope.encode().unwrap();
-        assert!(bytes.len() <= envelope.body.len() + ENVELOPE_BYTES_MAX);
+        assert!(bytes.len() <= envelope.body.len() + MAX_ENVELOPE_BYTES);
         let decoded = CommandEnvelope::decode(&bytes).unwrap();
         assert_eq!(decoded, envelope);
         if !decoded.body.is_empty() {
@@ -315,7 +315,7 @@ fn damaged_bytes_never_panic() {
                 None => drop(CommandEnvelope::decode(&cut)),
                 // A status may have any length, so the decoder cannot detect a truncated status.
                 Some(7) if end >= 8 => {}
-                // The content of a snapshot piece may have any length, so the decoder cannot detect a truncated piece.
+                // The content of a snapshot chunk may have any length, so the decoder cannot detect a truncated chunk.
                 Some(9) if end >= 40 => {}
                 Some(kind) => {
                     assert!(peer_codec::decode(*kind, cut.clone()).is_err(), "kind {kind} cut at {end}")

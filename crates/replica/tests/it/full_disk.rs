@@ -14,7 +14,7 @@ use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 use quorate_replica::replica::Replica;
 
-use crate::snapshots::{piece, stored};
+use crate::snapshots::{chunk, stored};
 use crate::solo::{ME, PEER, answer, key, propose, raft};
 
 /// A voter in a cluster of three. It has no real disk: the test decides whether each log write succeeds or finds the disk full.
@@ -98,7 +98,7 @@ fn a_full_disk_cuts_nothing_behind_a_snapshot_that_is_not_installed() {
     let from = node.take_entry();
     let last = EntryId::new(1, 50);
     node.turn(vec![raft(PEER, 1, Message::SnapshotOffer { last })]);
-    let effects = node.turn(vec![piece(PEER, last, 0), stored(last, 1, 1)]);
+    let effects = node.turn(vec![chunk(PEER, last, 0), stored(last, 1, 1)]);
     let installs = |write: &Write| write.install.as_ref().is_some_and(|meta| meta.last == last);
     assert!(writes(&effects).any(installs), "the write that installs it is handed out");
     let effects = node.turn(vec![Input::NoRoom { from }]);

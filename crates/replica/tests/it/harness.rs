@@ -59,9 +59,9 @@ impl StateMachine for Ledger {
 pub(crate) struct Faults {
     pub(crate) loss_percent: u64,
     pub(crate) repeat_percent: u64,
-    pub(crate) delay_ms_max: u64,
-    pub(crate) disk_ms_max: u64,
-    pub(crate) apply_ms_max: u64,
+    pub(crate) max_delay_ms: u64,
+    pub(crate) max_disk_ms: u64,
+    pub(crate) max_apply_ms: u64,
     /// The chance in each millisecond that a node is isolated, in thousandths. The isolation lasts up to 400 ms.
     pub(crate) cut_permille: u64,
     /// The chance in each millisecond that a node crashes, in thousandths. It restarts after up to 300 ms.
@@ -79,9 +79,9 @@ impl Faults {
         Faults {
             loss_percent: 0,
             repeat_percent: 0,
-            delay_ms_max: 1,
-            disk_ms_max: 1,
-            apply_ms_max: 1,
+            max_delay_ms: 1,
+            max_disk_ms: 1,
+            max_apply_ms: 1,
             cut_permille: 0,
             crash_permille: 0,
             limits: SessionLimits::default(),
@@ -193,18 +193,18 @@ impl Cluster {
         replica.forward_retry_ticks = 150;
         replica.retry_pause_ticks = 10;
         if self.faults.small {
-            config.uncommitted_bytes_max = 1_000;
-            config.append_bytes_max = 300;
-            config.inflight_appends_max = 2;
-            config.window_bytes_max = 2_000;
-            replica.pending_len_max = 20;
-            replica.forward_bytes_max = 100;
-            replica.forwarded_len_max = 10;
-            replica.reads_len_max = 10;
-            replica.apply_batch_bytes_max = 300;
-            replica.apply_batch_len_max = 3;
-            replica.apply_inflight_max = 2;
-            replica.apply_lag_len_max = 30;
+            config.max_uncommitted_bytes = 1_000;
+            config.max_append_bytes = 300;
+            config.max_inflight_appends = 2;
+            config.max_window_bytes = 2_000;
+            replica.max_pending_len = 20;
+            replica.max_forward_bytes = 100;
+            replica.max_forwarded_len = 10;
+            replica.max_reads_len = 10;
+            replica.max_apply_batch_bytes = 300;
+            replica.max_apply_batch_len = 3;
+            replica.max_apply_inflight = 2;
+            replica.max_apply_lag_len = 30;
         }
         let stored = Stored::of_entries(hard_state, log.clone());
         Node {
@@ -334,7 +334,7 @@ impl Cluster {
         for copy in 0..copies {
             // A repeated message may arrive very late, even after a restart or a change of the leadership.
             let late = if copy == 0 { 1 } else { 100 };
-            let at = self.now_ms + 1 + self.chance.below(self.faults.delay_ms_max * late);
+            let at = self.now_ms + 1 + self.chance.below(self.faults.max_delay_ms * late);
             self.sent += 1;
             self.network.insert((at, self.sent), (from, to, kind, body.clone()));
         }
@@ -429,22 +429,22 @@ impl Cluster {
                 self.send(from, to, &message);
             }
             Effect::Persist(write) => {
-                let done = now_ms + 1 + self.chance.below(self.faults.disk_ms_max);
+                let done = now_ms + 1 + self.chance.below(self.faults.max_disk_ms);
                 node.writes.push_back((done, write));
             }
             Effect::Apply(batch) => {
-                let done = now_ms + self.chance.below(self.faults.apply_ms_max + 1);
+                let done = now_ms + self.chance.below(self.faults.max_apply_ms + 1);
                 node.applies.push_back((done, Work::Apply(batch)));
             }
             Effect::Read { ticket, .. } => node.applies.push_back((now_ms, Work::Read(ticket))),
-            Effect::Fetch { purpose, from, through, bytes_max } => {
+            Effect::Fetch { purpose, from, through, max_bytes } => {
                 let first = usize::try_from(from.0).unwrap() - 1;
                 let last = usize::try_from(through.0).unwrap().min(node.log.len());
                 let mut bytes = 0;
                 let fits = |entry: &&Entry| {
                     let first = bytes == 0;
                     bytes += entry.encoded_len();
-                    first || bytes <= bytes_max
+                    first || bytes <= max_bytes
                 };
                 let entries: Vec<Entry> = node.log[first..last].iter().take_while(fits).cloned().collect();
                 self.clients.count("entries read back");
@@ -458,8 +458,8 @@ impl Cluster {
             Effect::TakeSnapshot { .. }
             | Effect::Compact { .. }
             | Effect::Restore { .. }
-            | Effect::ReadPiece { .. }
-            | Effect::StorePiece { .. }
+            | Effect::ReadChunk { .. }
+            | Effect::StoreChunk { .. }
             | Effect::DiscardSnapshot => unreachable!("so few bytes make no snapshot due"),
             Effect::AnswerCluster { .. }
             | Effect::StartAbove { .. }

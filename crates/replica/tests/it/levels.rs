@@ -22,7 +22,7 @@ impl StateMachine for Release {
     type Command = Bytes;
     type Reply = u64;
 
-    fn feature_level_max(&self) -> u16 {
+    fn max_feature_level(&self) -> u16 {
         self.0
     }
 
@@ -61,9 +61,9 @@ fn command() -> CommandEnvelope {
     CommandEnvelope::default()
 }
 
-/// Creates an applier that understands feature levels up to `level_max`, and applies `commands` in one batch, each with a waiting caller.
-fn after(level_max: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, Applied) {
-    let mut applier = Applier::new(Release(level_max.machine), level_max, SessionLimits::default());
+/// Creates an applier that understands feature levels up to `max_level`, and applies `commands` in one batch, each with a waiting caller.
+fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, Applied) {
+    let mut applier = Applier::new(Release(max_level.machine), max_level, SessionLimits::default());
     let bootstrap = Payload::Membership(Membership::of_voters([NodeId::new(1)]).into());
     let commands = commands.iter().map(|command| Payload::Command(command.encode().unwrap()));
     let entries: Vec<Entry> = [bootstrap]
@@ -112,7 +112,7 @@ fn a_binary_that_does_not_understand_the_level_applies_nothing_behind_it() {
     for (newer, understood) in [(level(1, 2), level(2, 1)), (level(2, 1), level(1, 2))] {
         let raised = raise(newer.engine, newer.machine);
         let (applier, applied) = after(understood, &[command(), raised, command(), command()]);
-        assert_eq!(applied.too_new, Some(LevelTooNew { level: newer, level_max: understood }));
+        assert_eq!(applied.too_new, Some(LevelTooNew { level: newer, max_level: understood }));
         assert_eq!(applier.applied(), EntryId::new(1, 3), "up to the entry that raised it");
         assert_eq!(levels(&applied), [Some(1), None], "no command behind it is answered");
     }
@@ -125,8 +125,8 @@ fn a_snapshot_carries_the_level_and_an_older_binary_refuses_it() {
     let (meta, write) = applier.snapshot(Term(1));
     let mut bytes = Vec::new();
     write(&mut bytes).unwrap();
-    let restored = |level_max: Level| {
-        let mut applier = Applier::new(Release(level_max.machine), level_max, SessionLimits::default());
+    let restored = |max_level: Level| {
+        let mut applier = Applier::new(Release(max_level.machine), max_level, SessionLimits::default());
         applier.restore(&meta, &mut &bytes[..]).map(|()| applier.level())
     };
     assert_eq!(restored(level(1, 2)).unwrap(), level(1, 2));

@@ -8,7 +8,7 @@ use quorate_replica::peer_message::PeerMessage;
 use crate::solo::{PEER, Solo, raft};
 
 /// The node raises its start number only after it has durably marked itself as behind. Otherwise, after a crash between the two steps, the peers
-/// would treat the older copy of the data folder as up to date.
+/// would treat the older copy of the data directory as up to date.
 #[test]
 fn an_older_copy_takes_a_higher_number_once_it_is_durably_behind() {
     let mut solo = Solo::new(3, |_| {});
@@ -35,7 +35,7 @@ fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
     assert!(!solo.replica.raft().is_behind() && solo.starts.is_empty());
 }
 
-/// A node runs on an older copy of its data folder, so its start number is too low and a peer refuses its connection. The node marks itself as
+/// A node runs on an older copy of its data directory, so its start number is too low and a peer refuses its connection. The node marks itself as
 /// behind, and catches up with the leader. The start number is still too low, so the peer refuses the node again.
 ///
 /// Now the node must raise its start number. If the node only marked itself as behind again, this cycle could repeat forever.

@@ -18,7 +18,7 @@ use crate::solo::{ME, PEER, Solo, answer, heartbeat, key, propose, raft};
 #[test]
 fn a_leader_without_room_refuses_its_own_callers_at_once() {
     let stored = Stored::bootstrap(Membership::of_voters([ME]));
-    let protocol = Raft::new(Config { uncommitted_bytes_max: 200, ..Config::new(ME) }, stored);
+    let protocol = Raft::new(Config { max_uncommitted_bytes: 200, ..Config::new(ME) }, stored);
     let mut replica = Replica::new(ReplicaConfig::new(77, 1), protocol);
     let mut turn = |inputs: Vec<Input>| {
         replica.begin_turn(Now { monotonic_us: 1, wall_ms: 1 });

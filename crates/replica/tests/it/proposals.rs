@@ -19,7 +19,7 @@ use crate::solo::{ME, PEER, Solo, answer, answered, heartbeat, heartbeat_answer,
 
 #[test]
 fn what_can_never_be_applied_is_refused_at_once() {
-    let mut solo = Solo::follower(|config| config.command_bytes_max = 8);
+    let mut solo = Solo::follower(|config| config.max_command_bytes = 8);
     let long = CommandEnvelope { body: Bytes::from_static(b"123456789"), ..CommandEnvelope::default() };
     let actor = CommandEnvelope { actor: Some("a".repeat(300)), ..CommandEnvelope::default() };
     let unnamed = CommandEnvelope { kind: CommandKind::OpenSession, ..CommandEnvelope::default() };
@@ -35,7 +35,7 @@ fn what_can_never_be_applied_is_refused_at_once() {
             .collect(),
     );
     let errors: Vec<_> = solo.outcomes().into_iter().map(|(_, outcome)| outcome.unwrap_err()).collect();
-    assert_eq!(errors[0], ProposeError::TooLarge { bytes: 9, bytes_max: 8 });
+    assert_eq!(errors[0], ProposeError::TooLarge { bytes: 9, max_bytes: 8 });
     assert!(matches!(&errors[1], ProposeError::Malformed(why) if why.contains("actor")));
     assert!(matches!(&errors[2], ProposeError::Malformed(why) if why.contains("sequence 0")));
     assert_eq!(solo.forwarded(), []);
@@ -44,10 +44,10 @@ fn what_can_never_be_applied_is_refused_at_once() {
 
 #[test]
 fn no_more_proposals_wait_than_their_bounds_in_count_and_bytes() {
-    for (len_max, bytes_max) in [(3, 1 << 20), (100, 24)] {
+    for (max_len, max_bytes) in [(3, 1 << 20), (100, 24)] {
         let mut solo = Solo::new(3, |config| {
-            config.pending_len_max = len_max;
-            config.pending_bytes_max = bytes_max;
+            config.max_pending_len = max_len;
+            config.max_pending_bytes = max_bytes;
         });
         solo.turn((1..=5).map(|n| propose(n, key(), n, false)).collect());
         let refused = [(4, Err(ProposeError::Overloaded)), (5, Err(ProposeError::Overloaded))];
@@ -169,7 +169,7 @@ fn a_proposal_whose_caller_waits_for_less_ends_earlier_and_as_exactly() {
 
 #[test]
 fn proposals_of_a_turn_travel_in_messages_of_bounded_size() {
-    let mut solo = Solo::follower(|config| config.forward_bytes_max = 40);
+    let mut solo = Solo::follower(|config| config.max_forward_bytes = 40);
     solo.turn((1..=7).map(|n| propose(n, key(), n, false)).collect());
     let sizes: Vec<usize> = solo
         .sent
@@ -243,7 +243,7 @@ fn who_forwarded_is_told_at_once_that_the_leadership_is_lost() {
 /// Regression test: a reply that did not fit a frame was dropped, and the peer retried until its timeout, although the outcome was known.
 #[test]
 fn a_reply_that_is_too_large_to_travel_is_told_as_applied() {
-    let mut solo = Solo::leader(|config| config.reply_bytes_max = 7);
+    let mut solo = Solo::leader(|config| config.max_reply_bytes = 7);
     let proposals = vec![(Ticket(8), envelope(key(), 5).encode().unwrap(), false)];
     solo.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
     solo.apply();
@@ -300,7 +300,7 @@ fn a_proposal_that_waits_at_this_leader_gets_no_second_place_in_its_log() {
 
 #[test]
 fn a_leader_whose_applier_is_behind_refuses_proposals() {
-    let mut solo = Solo::leader(|config| config.apply_lag_len_max = 2);
+    let mut solo = Solo::leader(|config| config.max_apply_lag_len = 2);
     solo.turn((1..=3).map(|n| propose(n, key(), 1, false)).collect());
     solo.turn(vec![propose(4, key(), 1, false)]);
     assert_eq!(solo.outcomes(), [(4, Err(ProposeError::Overloaded))]);
@@ -342,8 +342,8 @@ fn a_leader_that_cannot_read_back_what_it_has_yet_to_apply_gives_way() {
 #[test]
 fn the_applier_gets_no_more_batches_than_it_may_hold() {
     let mut solo = Solo::leader(|config| {
-        config.apply_batch_len_max = 2;
-        config.apply_inflight_max = 3;
+        config.max_apply_batch_len = 2;
+        config.max_apply_inflight = 3;
     });
     solo.turn((1..=10).map(|n| propose(n, None, n, false)).collect());
     let sizes: Vec<usize> = solo.batches.iter().map(|batch| batch.entries.len()).collect();
@@ -356,8 +356,8 @@ fn the_applier_gets_no_more_batches_than_it_may_hold() {
 
 #[test]
 fn a_setting_of_zero_is_refused_by_name() {
-    let config = ReplicaConfig { reads_len_max: 0, ..ReplicaConfig::new(1, 1) };
-    assert_eq!(config.validate(), Err("reads_len_max must be greater than 0".into()));
+    let config = ReplicaConfig { max_reads_len: 0, ..ReplicaConfig::new(1, 1) };
+    assert_eq!(config.validate(), Err("max_reads_len must be greater than 0".into()));
     assert_eq!(ReplicaConfig::new(1, 1).validate(), Ok(()));
 }
 

@@ -12,8 +12,8 @@ use crate::solo::{PEER, Solo, answer, heartbeat, propose, raft};
 #[test]
 fn a_read_waits_until_the_applier_was_handed_its_index() {
     let mut solo = Solo::leader(|config| {
-        config.apply_batch_len_max = 1;
-        config.apply_inflight_max = 1;
+        config.max_apply_batch_len = 1;
+        config.max_apply_inflight = 1;
     });
     solo.turn(vec![propose(1, None, 1, false), propose(2, None, 1, false)]);
     solo.turn(vec![Input::Read { ticket: Ticket(9) }]);
@@ -91,7 +91,7 @@ fn a_read_that_an_old_leader_refused_goes_to_the_next_one_at_once() {
 
 #[test]
 fn reads_are_bounded_and_end_by_time() {
-    let mut solo = Solo::new(3, |config| config.reads_len_max = 2);
+    let mut solo = Solo::new(3, |config| config.max_reads_len = 2);
     solo.turn((1..=3).map(|n| Input::Read { ticket: Ticket(n) }).collect());
     assert_eq!(solo.reads, [(Ticket(3), Err(ReadError::Overloaded))]);
     solo.reads.clear();

@@ -241,7 +241,7 @@ fn a_command_that_does_not_decode_is_refused_alike_each_time() {
 
 #[test]
 fn the_least_recently_used_session_goes_when_there_are_too_many() {
-    let limits = SessionLimits { sessions_len_max: 2, ..SessionLimits::default() };
+    let limits = SessionLimits { max_sessions_len: 2, ..SessionLimits::default() };
     Script::check(
         limits,
         4,
@@ -263,7 +263,7 @@ fn the_least_recently_used_session_goes_when_there_are_too_many() {
 /// A client opens its session again after the cluster has closed it, and repeats its requests. They must not be applied again.
 #[test]
 fn a_session_that_was_forgotten_is_not_opened_again() {
-    let limits = SessionLimits { sessions_len_max: 1, forgotten_len_max: 2, ..SessionLimits::default() };
+    let limits = SessionLimits { max_sessions_len: 1, max_forgotten_len: 2, ..SessionLimits::default() };
     let forgotten = || Err(ProposeError::Forgotten);
     Script::check(
         limits,
@@ -290,7 +290,7 @@ fn a_session_that_was_forgotten_is_not_opened_again() {
 
 #[test]
 fn the_lowest_reply_goes_when_a_session_keeps_too_many() {
-    let limits = SessionLimits { session_replies_len_max: 2, ..SessionLimits::default() };
+    let limits = SessionLimits { max_session_replies_len: 2, ..SessionLimits::default() };
     Script::check(
         limits,
         3,
@@ -311,7 +311,7 @@ fn the_lowest_reply_goes_when_a_session_keeps_too_many() {
 fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     let one = 104;
     let limits =
-        SessionLimits { session_bytes_max: 3 * one, sessions_bytes_max: 4 * one, ..SessionLimits::default() };
+        SessionLimits { max_session_bytes: 3 * one, max_sessions_bytes: 4 * one, ..SessionLimits::default() };
     Script::check(
         limits,
         8,
@@ -346,8 +346,8 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
     let forgotten = || Err(ProposeError::Forgotten);
     let start = 100_000;
     for limits in [
-        SessionLimits { keys_len_max: 2, ..SessionLimits::default() },
-        SessionLimits { keys_bytes_max: 2 * one, ..SessionLimits::default() },
+        SessionLimits { max_keys_len: 2, ..SessionLimits::default() },
+        SessionLimits { max_keys_bytes: 2 * one, ..SessionLimits::default() },
     ] {
         Script::check(
             limits,
@@ -377,7 +377,7 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
 #[test]
 fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
     let year_ms = 365 * 24 * 60 * 60 * 1_000;
-    let limits = SessionLimits { keys_len_max: 2, ..SessionLimits::default() };
+    let limits = SessionLimits { max_keys_len: 2, ..SessionLimits::default() };
     let mut run = Script::new(limits);
     assert_eq!(run.ask_by(1, 1, &Key("a", 1)), ok(1));
     assert_eq!(run.ask_by(year_ms, 3_000, &Again("a", 1, 2_999)), ok(1), "a jump forgets nothing");
@@ -391,7 +391,7 @@ fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
 /// `SnapshotWithoutSessions` and `RepeatedRequestApplied`.
 #[test]
 fn the_tables_are_part_of_the_snapshot() {
-    let limits = SessionLimits { sessions_len_max: 3, keys_len_max: 2, ..SessionLimits::default() };
+    let limits = SessionLimits { max_sessions_len: 3, max_keys_len: 2, ..SessionLimits::default() };
     let mut run = Script::new(limits.clone());
     let members = Membership::of_voters([1, 2, 3].map(NodeId::new));
     run.applier.apply(ApplyBatch { entries: vec![Entry::bootstrap(members)], waiting: vec![] });
@@ -453,8 +453,8 @@ const HOUR_MS: u64 = 3_600_000;
 #[test]
 fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
     for limits in [
-        SessionLimits { keys_len_max: 100, ..SessionLimits::default() },
-        SessionLimits { keys_bytes_max: 11_000, ..SessionLimits::default() },
+        SessionLimits { max_keys_len: 100, ..SessionLimits::default() },
+        SessionLimits { max_keys_bytes: 11_000, ..SessionLimits::default() },
     ] {
         let mut run = Script::new(limits.clone());
         assert_eq!(run.by(1).ask(HOUR_MS, &Key("old", 1)), ok(1));
@@ -471,7 +471,7 @@ fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
 
 #[test]
 fn idle_principals_keep_only_their_reserve_of_keys() {
-    let mut run = Script::new(SessionLimits { keys_len_max: 160, ..SessionLimits::default() });
+    let mut run = Script::new(SessionLimits { max_keys_len: 160, ..SessionLimits::default() });
     (1..=3).for_each(|principal| assert_eq!(run.by(principal).flood(HOUR_MS, 50), 50));
     // Each of the four principals has a reserve of 10 keys. The last request is applied, and evicts a key of its own principal.
     assert_eq!(run.by(4).flood(2 * HOUR_MS, 200), 160 - 3 * 10 + 1);
@@ -479,7 +479,7 @@ fn idle_principals_keep_only_their_reserve_of_keys() {
 
 #[test]
 fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
-    let limits = SessionLimits { principals_len_max: 2, ..SessionLimits::default() };
+    let limits = SessionLimits { max_principals_len: 2, ..SessionLimits::default() };
     let mut run = Script::new(limits.clone());
     for (principal, key) in [(1, "a"), (2, "b"), (3, "c")] {
         assert_eq!(run.by(principal).ask(principal * HOUR_MS, &Key(key, 1)), ok(principal));
@@ -494,9 +494,9 @@ fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
 #[test]
 fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
     let limits = SessionLimits {
-        sessions_len_max: 10,
-        forgotten_len_max: 10,
-        sessions_bytes_max: 8 * 104,
+        max_sessions_len: 10,
+        max_forgotten_len: 10,
+        max_sessions_bytes: 8 * 104,
         ..SessionLimits::default()
     };
     let mut run = Script::new(limits.clone());

@@ -11,7 +11,7 @@ use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::Effect;
-use quorate_replica::input::{Input, Piece};
+use quorate_replica::input::{Chunk, Input};
 use quorate_replica::peer_message::PeerMessage;
 
 use crate::solo::{PEER, Solo, propose, raft};
@@ -19,7 +19,7 @@ use crate::solo::{PEER, Solo, propose, raft};
 const OTHER: NodeId = NodeId::new(3);
 
 fn often(config: &mut ReplicaConfig) {
-    config.snapshot_log_bytes_min = 400;
+    config.min_snapshot_log_bytes = 400;
     config.snapshot_retry_ticks = 10;
     config.snapshot_pin_ticks = 1_000;
     config.snapshot_window_len = 3;
@@ -139,36 +139,36 @@ fn name(last: EntryId) -> SnapshotName {
     SnapshotName { last, bytes: 1_000, check: 9 }
 }
 
-pub(crate) fn piece(from: NodeId, last: EntryId, piece: u64) -> Input {
-    let bytes = Bytes::from(piece.to_le_bytes().to_vec());
-    Input::Received { from, message: PeerMessage::SnapshotPiece { name: name(last), piece, bytes } }
+pub(crate) fn chunk(from: NodeId, last: EntryId, chunk: u64) -> Input {
+    let bytes = Bytes::from(chunk.to_le_bytes().to_vec());
+    Input::Received { from, message: PeerMessage::SnapshotChunk { name: name(last), chunk, bytes } }
 }
 
-pub(crate) fn stored(last: EntryId, next: u64, pieces: u64) -> Input {
-    let whole = (next == pieces).then(|| meta(last));
-    Input::PieceStored { name: name(last), next, pieces, whole }
+pub(crate) fn stored(last: EntryId, next: u64, chunks: u64) -> Input {
+    let whole = (next == chunks).then(|| meta(last));
+    Input::ChunkStored { name: name(last), next, chunks, whole }
 }
 
-/// Drains the node's sent messages, and returns its requests for snapshot pieces as (peer, piece number).
+/// Drains the node's sent messages, and returns its requests for snapshot chunks as (peer, chunk number).
 fn wanted(solo: &mut Solo) -> Vec<(u64, u64)> {
     let asks = solo.sent.drain(..).filter_map(|(to, message)| match message {
-        PeerMessage::SnapshotAsk { piece, .. } => Some((to.get(), piece)),
+        PeerMessage::SnapshotAsk { chunk, .. } => Some((to.get(), chunk)),
         _ => None,
     });
     asks.collect()
 }
 
-/// Drains the node's snapshot effects, and returns the numbers of the snapshot pieces that the node asked the runtime to store.
+/// Drains the node's snapshot effects, and returns the numbers of the snapshot chunks that the node asked the runtime to store.
 fn kept(solo: &mut Solo) -> Vec<u64> {
     let kept = solo.snapshots.drain(..).filter_map(|effect| match effect {
-        Effect::StorePiece { piece, .. } => Some(piece),
+        Effect::StoreChunk { chunk, .. } => Some(chunk),
         _ => None,
     });
     kept.collect()
 }
 
-/// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only lost pieces are requested again, and at most
-/// `snapshot_window_len` pieces are in memory. After the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
+/// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only lost chunks are requested again, and at most
+/// `snapshot_window_len` chunks are in memory. After the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
 #[test]
 fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     let mut solo = Solo::follower(often);
@@ -176,20 +176,20 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     let last = EntryId::new(1, 50);
     let offer = |from, term, last| raft(from, term, Message::SnapshotOffer { last });
     solo.turn(vec![offer(PEER, 1, last)]);
-    assert_eq!(wanted(&mut solo), [(2, 0)], "the first piece says how many there are");
-    solo.turn(vec![piece(PEER, last, 0), stored(last, 1, 6)]);
+    assert_eq!(wanted(&mut solo), [(2, 0)], "the first chunk says how many there are");
+    solo.turn(vec![chunk(PEER, last, 0), stored(last, 1, 6)]);
     assert_eq!((kept(&mut solo), wanted(&mut solo)), (vec![0], vec![(2, 1), (2, 2), (2, 3)]));
     solo.turn(vec![
         offer(PEER, 1, EntryId::new(1, 70)),
-        piece(OTHER, last, 1),
-        piece(PEER, EntryId::new(1, 51), 1),
+        chunk(OTHER, last, 1),
+        chunk(PEER, EntryId::new(1, 51), 1),
     ]);
     assert_eq!((kept(&mut solo), wanted(&mut solo)), (vec![], vec![]), "of another node or another snapshot");
-    solo.turn(vec![piece(PEER, last, 3), piece(PEER, last, 2), piece(PEER, last, 2)]);
+    solo.turn(vec![chunk(PEER, last, 3), chunk(PEER, last, 2), chunk(PEER, last, 2)]);
     assert_eq!(kept(&mut solo), [], "the first of them is missing");
     solo.tick(10);
     assert_eq!(wanted(&mut solo), [(2, 1)], "the others came");
-    solo.turn(vec![piece(PEER, last, 1), stored(last, 4, 6)]);
+    solo.turn(vec![chunk(PEER, last, 1), stored(last, 4, 6)]);
     assert_eq!((kept(&mut solo), wanted(&mut solo)), (vec![1, 2, 3], vec![(2, 4), (2, 5)]));
     solo.turn(vec![offer(OTHER, 2, EntryId::new(2, 90)), propose(7, None, 3, false)]);
     assert_eq!(wanted(&mut solo), [], "another node leads now; the old one still has the snapshot");
@@ -201,7 +201,7 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     solo.tick(10);
     assert!(tells_leader(&solo), "so that it keeps the log behind it");
     wanted(&mut solo);
-    solo.turn(vec![piece(PEER, last, 4), piece(PEER, last, 5), stored(last, 6, 6)]);
+    solo.turn(vec![chunk(PEER, last, 4), chunk(PEER, last, 5), stored(last, 6, 6)]);
     let effects = asked(&mut solo);
     assert_eq!(effects.last().map(String::as_str), Some("Restore { last: 1:50 }"), "{effects:?}");
     let status = solo.replica.status();
@@ -243,25 +243,25 @@ fn a_source_that_is_silent_or_has_nothing_is_given_up() {
     assert_eq!(
         solo.replica.raft().base(),
         EntryId::ZERO,
-        "the last piece of one that was given up changes nothing"
+        "the last chunk of one that was given up changes nothing"
     );
 }
 
-/// Tests a node that sends a snapshot to a peer. The node limits the snapshot bytes per tick and the number of queued requests for pieces. If it
-/// finds a damaged piece, it takes a new snapshot.
+/// Tests a node that sends a snapshot to a peer. The node limits the snapshot bytes per tick and the number of queued requests for chunks. If it
+/// finds a damaged chunk, it takes a new snapshot.
 #[test]
 fn peers_are_served_at_a_bounded_rate() {
     let mut solo = Solo::leader_of(3, |config| {
         often(config);
-        config.snapshot_log_bytes_min = 1 << 30;
+        config.min_snapshot_log_bytes = 1 << 30;
         config.snapshot_send_bytes_per_tick = 1_000;
-        config.snapshot_asks_len_max = 5;
+        config.max_snapshot_asks_len = 5;
     });
     let last = EntryId::new(1, 2);
-    let ask = |piece| Input::Received { from: PEER, message: PeerMessage::SnapshotAsk { last, piece } };
+    let ask = |chunk| Input::Received { from: PEER, message: PeerMessage::SnapshotAsk { last, chunk } };
     solo.turn((0..20).map(ask).collect());
     assert_eq!(asked(&mut solo), Vec::<String>::new(), "no tick, no credit");
-    let (mut pieces, mut ticks) = (Vec::new(), 0);
+    let (mut chunks, mut ticks) = (Vec::new(), 0);
     while ticks < 60 {
         solo.tick(1);
         ticks += 1;
@@ -269,27 +269,27 @@ fn peers_are_served_at_a_bounded_rate() {
             .snapshots
             .drain(..)
             .filter_map(|effect| match effect {
-                Effect::ReadPiece { piece, .. } => Some(piece),
+                Effect::ReadChunk { chunk, .. } => Some(chunk),
                 _ => None,
             })
             .collect();
         assert!(reads.len() <= 4, "so many are in memory at most");
-        let found = |piece| Piece::Here { name: name(last), piece, bytes: Bytes::from(vec![0; 5_000]) };
+        let found = |chunk| Chunk::Here { name: name(last), chunk, bytes: Bytes::from(vec![0; 5_000]) };
         solo.turn(
-            reads.iter().map(|piece| Input::PieceRead { to: PEER, last, found: found(*piece) }).collect(),
+            reads.iter().map(|chunk| Input::ChunkRead { to: PEER, last, found: found(*chunk) }).collect(),
         );
-        pieces.extend(reads.iter().map(|piece| (*piece, ticks)));
+        chunks.extend(reads.iter().map(|chunk| (*chunk, ticks)));
     }
     assert_eq!(
-        pieces.iter().map(|(piece, _)| *piece).collect::<Vec<_>>(),
+        chunks.iter().map(|(chunk, _)| *chunk).collect::<Vec<_>>(),
         [0, 1, 2, 3, 4],
         "the rest is asked for again"
     );
-    assert!(pieces[4].1 - pieces[0].1 >= 20, "20,000 bytes take 20 ticks: {pieces:?}");
+    assert!(chunks[4].1 - chunks[0].1 >= 20, "20,000 bytes take 20 ticks: {chunks:?}");
     solo.turn(vec![ask(0)]);
     solo.tick(100);
     asked(&mut solo);
-    solo.turn(vec![Input::PieceRead { to: PEER, last, found: Piece::Damaged }]);
+    solo.turn(vec![Input::ChunkRead { to: PEER, last, found: Chunk::Damaged }]);
     assert_eq!(asked(&mut solo), ["TakeSnapshot { term: t1 }"]);
     assert!(solo.sent.iter().any(|(_, message)| matches!(message, PeerMessage::SnapshotGone { .. })));
 }

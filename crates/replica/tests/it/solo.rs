@@ -166,8 +166,8 @@ impl Solo {
                     effect @ (Effect::TakeSnapshot { .. }
                     | Effect::Compact { .. }
                     | Effect::Restore { .. }
-                    | Effect::ReadPiece { .. }
-                    | Effect::StorePiece { .. }
+                    | Effect::ReadChunk { .. }
+                    | Effect::StoreChunk { .. }
                     | Effect::DiscardSnapshot) => self.snapshots.push(effect),
                     Effect::AnswerCluster { ticket, result } => self.cluster_answers.push((ticket, result)),
                     Effect::Fact(Fact::Ignored { reason, .. }) => self.ignored.push(reason),

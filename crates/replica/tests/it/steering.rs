@@ -240,15 +240,15 @@ fn a_change_of_the_members_whose_leader_is_lost_has_an_unknown_outcome() {
 #[test]
 fn a_node_that_understands_too_little_is_refused_by_the_leader() {
     let mut solo = Solo::leader(|_| {});
-    let join = |ticket, level_max| {
+    let join = |ticket, max_level| {
         let change = Change::Add { node: None, address: "n2:1".into(), voter: false, replaces: None };
-        Input::Cluster { ticket: Ticket(ticket), request: ClusterRequest::Join { change, level_max } }
+        Input::Cluster { ticket: Ticket(ticket), request: ClusterRequest::Join { change, max_level } }
     };
     let level = solo.replica.status().level;
     assert_eq!(level, Level::FIRST, "something was applied");
     let too_low = Level { machine: 0, ..level };
     solo.turn(vec![join(1, too_low)]);
-    let refusal = ClusterRefusal::LevelTooLow { level, level_max: too_low };
+    let refusal = ClusterRefusal::LevelTooLow { level, max_level: too_low };
     assert_eq!(solo.cluster_answers, [(Ticket(1), Err(ClusterError::Refused(refusal)))]);
     solo.cluster_answers.clear();
     solo.turn(vec![join(2, level)]);

@@ -59,7 +59,7 @@ async fn only_json_is_read_as_json() {
 
 #[tokio::test]
 async fn a_huge_body_is_refused_before_it_is_read() {
-    let cluster = Cluster::one_with(|config| config.limits.body_bytes_max = 4096).await;
+    let cluster = Cluster::one_with(|config| config.limits.max_body_bytes = 4096).await;
     let announced = raw(
         &cluster,
         "POST /v1/machines/m/instances HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
@@ -113,8 +113,8 @@ async fn announced_bodies_take_no_memory_and_block_no_write() {
 #[tokio::test]
 async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() {
     let cluster = Cluster::one_with(|config| {
-        config.limits.body_bytes_max = 256 << 10;
-        config.limits.http_bytes_max = 1 << 20;
+        config.limits.max_body_bytes = 256 << 10;
+        config.limits.max_http_bytes = 1 << 20;
     })
     .await;
     let mut answers = tokio::task::JoinSet::new();

@@ -71,12 +71,12 @@ id = 2
 peer = "127.0.0.1:1581"
 api = "127.0.0.1:1580"
 [limits]
-body_bytes_max = "1MiB"
+max_body_bytes = "1MiB"
 segment_bytes = 33_554_432
 "#;
     let config = check(file, &[], &[]).unwrap();
     assert_eq!(config.node.data_dir, PathBuf::from("/var/lib/quorate"));
-    assert_eq!(config.limits.body_bytes_max, 1 << 20);
+    assert_eq!(config.limits.max_body_bytes, 1 << 20);
     assert_eq!(config.listen.peer, "127.0.0.1:1581", "where its peers look for it");
     assert_eq!(origin(&config, "listen.api"), "127.0.0.1:1580 from this node in cluster.members");
     let dump = config.dump();
@@ -140,9 +140,9 @@ fn what_does_not_fit_together_is_told() {
         ("[node]\nid = 0\n".to_owned(), "0 is not a valid node id"),
         ("[listen]\napi = \"0.0.0.0:7480\"\n".to_owned(), "listen.insecure"),
         ("[timeouts]\nheartbeat = \"5s\"\n".to_owned(), "election_timeout"),
-        ("[limits]\nbody_bytes_max = \"1GiB\"\n".to_owned(), "limits.http_bytes_max"),
-        ("[limits]\nbody_bytes_max = \"99999999999GiB\"\n".to_owned(), "invalid size"),
-        ("[limits]\nconnections_len_max = 0\n".to_owned(), "at least 1"),
+        ("[limits]\nmax_body_bytes = \"1GiB\"\n".to_owned(), "limits.max_http_bytes"),
+        ("[limits]\nmax_body_bytes = \"99999999999GiB\"\n".to_owned(), "invalid size"),
+        ("[limits]\nmax_connections_len = 0\n".to_owned(), "at least 1"),
         ("[cluster]\ntoken = \"\"\n".to_owned(), "it is empty"),
         ("[log]\nlevel = \"inof\"\n".to_owned(), "invalid level `inof`"),
         ("[log]\nlevel = \"quorate=debg,info\"\n".to_owned(), "did you mean `debug`?"),
@@ -171,5 +171,5 @@ fn a_number_in_quotes_is_no_number() {
         let faults = check(file, &[], &[]).unwrap_err();
         assert!(faults.len() == 1 && faults[0].starts_with(words), "{faults:?}");
     }
-    check("[node]\ndata_dir = \"7\"\n[limits]\nbody_bytes_max = \"65536\"\n", &[], &[]).unwrap();
+    check("[node]\ndata_dir = \"7\"\n[limits]\nmax_body_bytes = \"65536\"\n", &[], &[]).unwrap();
 }

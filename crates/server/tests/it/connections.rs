@@ -85,7 +85,7 @@ async fn an_idle_connection_of_http2_ends() {
 /// headers are too large.
 #[tokio::test]
 async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
-    let cluster = Cluster::one_with(|config| config.limits.streams_len_max = 4).await;
+    let cluster = Cluster::one_with(|config| config.limits.max_streams_len = 4).await;
     let stream = TokioIo::new(TcpStream::connect(cluster.address()).await.unwrap());
     let (sender, connection) =
         hyper::client::conn::http2::handshake::<_, _, Full<Bytes>>(TokioExecutor::new(), stream)
@@ -112,7 +112,7 @@ async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
 
 #[tokio::test]
 async fn one_connection_too_many_is_told_so() {
-    let cluster = Cluster::one_with(|config| config.limits.connections_len_max = 1).await;
+    let cluster = Cluster::one_with(|config| config.limits.max_connections_len = 1).await;
     let mut first = TcpStream::connect(cluster.address()).await.unwrap();
     // An idle connection would make room, so keep this one busy.
     first.write_all(b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();

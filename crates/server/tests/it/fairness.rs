@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 #[tokio::test]
 async fn silent_connections_lock_nobody_out() {
     let cluster = Cluster::one_with(|config| {
-        (config.limits.connections_len_max, config.timeouts.header) = (8, HOUR);
+        (config.limits.max_connections_len, config.timeouts.header) = (8, HOUR);
     })
     .await;
     let mut silent = Vec::new();
@@ -28,7 +28,7 @@ async fn silent_connections_lock_nobody_out() {
 #[tokio::test]
 async fn busy_strangers_displace_only_each_other() {
     let secure = Secure::start(|config| {
-        (config.limits.connections_len_max, config.timeouts.header) = (8, HOUR);
+        (config.limits.max_connections_len, config.timeouts.header) = (8, HOUR);
     })
     .await;
     let ann = secure.connect(Some("ann")).await;
@@ -45,7 +45,7 @@ async fn busy_strangers_displace_only_each_other() {
 
 #[tokio::test]
 async fn a_principal_with_all_connections_makes_room_for_another() {
-    let secure = Secure::start(|config| config.limits.connections_len_max = 8).await;
+    let secure = Secure::start(|config| config.limits.max_connections_len = 8).await;
     let mut watches = Vec::new();
     for _ in 0..8 {
         let mut watch = secure.connect(Some("ann")).await.get("/v1/watch");
@@ -59,7 +59,7 @@ async fn a_principal_with_all_connections_makes_room_for_another() {
 #[tokio::test]
 async fn a_principal_with_many_connections_leaves_memory_for_another() {
     let secure = Secure::start(|config| {
-        (config.limits.body_bytes_max, config.limits.http_bytes_max) = (256 << 10, 1 << 20);
+        (config.limits.max_body_bytes, config.limits.max_http_bytes) = (256 << 10, 1 << 20);
         config.timeouts.body = HOUR;
     })
     .await;

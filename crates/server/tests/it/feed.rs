@@ -223,8 +223,8 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
 }
 
 #[tokio::test]
-async fn a_hook_gets_each_event_in_order_also_after_refusals_and_another_leader() {
-    let cluster = Cluster::three_with(|config| config.hooks.secret = Some("s3cret".to_owned())).await;
+async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_leader() {
+    let cluster = Cluster::three_with(|config| config.webhooks.secret = Some("s3cret".to_owned())).await;
     cluster
         .check(put_toml(
             "/v1/machines/door",
@@ -235,7 +235,7 @@ async fn a_hook_gets_each_event_in_order_also_after_refusals_and_another_leader(
     let set = |more: Value| {
         let mut body = json!({ "url": url, "filter": { "machine": "door" } });
         body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        post("/v1/hooks/mail", &body.to_string()).method("PUT")
+        post("/v1/webhooks/mail", &body.to_string()).method("PUT")
     };
     assert_eq!(cluster.check(set(json!({}))).await.0, 200);
     let create = async |id: u64| {
@@ -265,25 +265,25 @@ async fn a_hook_gets_each_event_in_order_also_after_refusals_and_another_leader(
         create(id).await;
         expect(id).await;
     }
-    let hooks = cluster.get_until("/v1/hooks", |_, told| told["hooks"][0]["lag"] == 0).await;
+    let webhooks = cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["lag"] == 0).await;
     assert_eq!(
-        (&hooks["hooks"][0]["state"], &hooks["hooks"][0]["error"]),
+        (&webhooks["webhooks"][0]["state"], &webhooks["webhooks"][0]["error"]),
         (&json!("active"), &Value::Null),
-        "{hooks}"
+        "{webhooks}"
     );
     assert_eq!(cluster.check(set(json!({ "paused": true }))).await.0, 200);
     create(8).await;
-    assert_eq!(cluster.get("/v1/hooks").await.1["hooks"][0]["state"], "paused");
+    assert_eq!(cluster.get("/v1/webhooks").await.1["webhooks"][0]["state"], "paused");
     assert_eq!(cluster.check(set(json!({}))).await.0, 200);
     expect(8).await;
     assert_eq!(
         cluster
-            .check(get("/v1/hooks/mail").method("DELETE").header("content-type", "application/json"))
+            .check(get("/v1/webhooks/mail").method("DELETE").header("content-type", "application/json"))
             .await
             .0,
         200
     );
-    let (status, problem) = cluster.check(post("/v1/hooks/x", r#"{"url":"ftp://a"}"#).method("PUT")).await;
+    let (status, problem) = cluster.check(post("/v1/webhooks/x", r#"{"url":"ftp://a"}"#).method("PUT")).await;
     assert_eq!((status, &problem["code"]), (400, &json!("malformed")));
     cluster.stop().await;
 }
@@ -334,14 +334,15 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
 
 /// An event that a webhook answers with an error must stay pending. Otherwise it would be skipped after a leader change.
 #[tokio::test]
-async fn an_event_that_a_hook_refuses_does_not_count_as_delivered() {
+async fn an_event_that_a_webhook_refuses_does_not_count_as_delivered() {
     let cluster = Cluster::one().await;
     let (url, _received) = receiver(usize::MAX).await;
     let set = json!({ "url": url, "filter": { "machine": "lifecycle" } }).to_string();
-    assert_eq!(cluster.check(post("/v1/hooks/mail", &set).method("PUT")).await.0, 200);
+    assert_eq!(cluster.check(post("/v1/webhooks/mail", &set).method("PUT")).await.0, 200);
     assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
-    let hooks = cluster.get_until("/v1/hooks", |_, told| told["hooks"][0]["error"].is_string()).await;
-    assert_eq!(hooks["hooks"][0]["lag"], 1, "{hooks}");
+    let webhooks =
+        cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["error"].is_string()).await;
+    assert_eq!(webhooks["webhooks"][0]["lag"], 1, "{webhooks}");
     cluster.stop().await;
 }
 
@@ -352,12 +353,12 @@ async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers
         async || String::from_utf8(tell(cluster.address(), get("/metrics")).await.body.to_vec()).unwrap();
     let set = async |url: &str| {
         let body = json!({ "url": url }).to_string();
-        assert_eq!(cluster.check(post("/v1/hooks/mail", &body).method("PUT")).await.0, 200);
+        assert_eq!(cluster.check(post("/v1/webhooks/mail", &body).method("PUT")).await.0, 200);
     };
     let ((broken, _refused), (working, _received)) = (receiver(usize::MAX).await, receiver(0).await);
     set(&broken).await;
     assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
-    cluster.get_until("/v1/hooks", |_, told| told["hooks"][0]["error"].is_string()).await;
+    cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["error"].is_string()).await;
     let status = cluster.get("/v1/cluster?timeout=30s").await.1;
     assert_eq!(status["failing_webhooks"], json!([{ "name": "mail", "state": "active", "lag": 1 }]));
     let page = metrics().await;
@@ -366,13 +367,13 @@ async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers
     assert!(!page.contains("quorate_webhook_attempts_total{outcome=\"failed\"} 0\n"), "{page}");
 
     set(&working).await;
-    cluster.get_until("/v1/hooks", |_, told| told["hooks"][0]["lag"] == 0).await;
+    cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["lag"] == 0).await;
     assert_eq!(cluster.get("/v1/cluster").await.1["failing_webhooks"], Value::Null);
     let page = metrics().await;
     assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 0\n"), "{page}");
     assert!(page.contains("quorate_webhook_attempts_total{outcome=\"delivered\"} 1\n"), "{page}");
 
-    assert_eq!(cluster.check(post("/v1/hooks/mail", "").method("DELETE")).await.0, 200);
+    assert_eq!(cluster.check(post("/v1/webhooks/mail", "").method("DELETE")).await.0, 200);
     assert!(!metrics().await.contains("webhook=\"mail\""));
     cluster.stop().await;
 }
@@ -385,7 +386,7 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
         let line = json!({ "machine": "lifecycle", "id": id }).to_string();
         " ".repeat(bytes - line.len()) + &line
     };
-    let limit = quorate_server::ServerConfig::default().limits.body_bytes_max;
+    let limit = quorate_server::ServerConfig::default().limits.max_body_bytes;
     let text = [line("a", limit), line("b", limit + 1), line("c", 2 * limit), line("d", 50)].join("\n");
     let told = answers(cluster.address(), batch_of(&text)).await;
     let words: Vec<&Value> = told.iter().map(|told| told.get("code").unwrap_or(&told["outcome"])).collect();

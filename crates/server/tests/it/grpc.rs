@@ -73,7 +73,7 @@ async fn strangers_that_open_too_many_streams_lose_their_connections() {
 async fn incomplete_messages_count_against_the_memory_budget() {
     for path in [METHODS[0], METHODS[3]] {
         let cluster = Cluster::one_with(|config| {
-            (config.limits.body_bytes_max, config.limits.http_bytes_max) = (256 << 10, 1 << 20);
+            (config.limits.max_body_bytes, config.limits.max_http_bytes) = (256 << 10, 1 << 20);
             config.timeouts.body = Duration::from_secs(3_600);
         })
         .await;

@@ -117,9 +117,9 @@ async fn the_page_lists_every_metric_and_alert_and_these_name_only_existing_metr
 #[test]
 #[ignore = "needs promtool"]
 fn every_alert_fires_when_it_should() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let mut promtool = Command::new("promtool");
-    let output = promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(folder).output();
+    let output = promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(directory).output();
     let output = output.expect("promtool runs");
     assert!(output.status.success(), "{output:?}");
 }

@@ -85,11 +85,14 @@ async fn the_answers_of_all_routes_fit_their_description() {
         ("/v1/access", get("/v1/access")),
         ("/v1/principals", get("/v1/principals")),
         (
-            "/v1/hooks/{name}",
-            put("/v1/hooks/h", r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#),
+            "/v1/webhooks/{name}",
+            put(
+                "/v1/webhooks/h",
+                r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#,
+            ),
         ),
-        ("/v1/hooks", get("/v1/hooks")),
-        ("/v1/hooks/{name}", delete("/v1/hooks/h")),
+        ("/v1/webhooks", get("/v1/webhooks")),
+        ("/v1/webhooks/{name}", delete("/v1/webhooks/h")),
     ];
     let (mut tried, mut misfits) = (std::collections::BTreeSet::new(), Vec::new());
     for (path, ask) in asks {

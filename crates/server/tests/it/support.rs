@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-/// The servers of one cluster. Each has free ports and its own folder.
+/// The servers of one cluster. Each has free ports and its own directory.
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<RunningServer>,
     pub(crate) directory: TempDir,

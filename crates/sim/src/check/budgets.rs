@@ -54,12 +54,12 @@ impl Budgets {
         self.check(&held, limits)?;
         let full = [
             (
-                held.leads.is_some() && held.uncommitted_bytes + COMMAND_BYTES > limits.uncommitted_bytes_max,
+                held.leads.is_some() && held.uncommitted_bytes + COMMAND_BYTES > limits.max_uncommitted_bytes,
                 "budget full: bytes uncommitted",
             ),
-            (held.inflight_bytes >= limits.inflight_bytes_max, "budget full: bytes in flight to a peer"),
+            (held.inflight_bytes >= limits.max_inflight_bytes, "budget full: bytes in flight to a peer"),
             (
-                held.pending_bytes + COMMAND_BYTES > limits.pending_bytes_max,
+                held.pending_bytes + COMMAND_BYTES > limits.max_pending_bytes,
                 "budget full: bytes of proposals pending",
             ),
         ];
@@ -72,13 +72,13 @@ impl Budgets {
         let led = self.led.of(held.node);
         let before = led.filter(|(term, _)| Some(*term) == held.leads);
         *led = held.leads.map(|term| (term, held.uncommitted_bytes));
-        let uncommitted_bytes_max =
-            before.map(|(_, bytes)| bytes.max(limits.uncommitted_bytes_max) + OWN_BYTES_MAX);
-        let message_bytes_max = limits.append_bytes_max.max(OWN_BYTES_MAX);
+        let max_uncommitted_bytes =
+            before.map(|(_, bytes)| bytes.max(limits.max_uncommitted_bytes) + MAX_OWN_BYTES);
+        let max_message_bytes = limits.max_append_bytes.max(MAX_OWN_BYTES);
         let budgets = [
-            ("uncommitted", held.uncommitted_bytes, uncommitted_bytes_max),
-            ("in flight to a peer", held.inflight_bytes, Some(limits.inflight_bytes_max + message_bytes_max)),
-            ("pending", held.pending_bytes, Some(limits.pending_bytes_max)),
+            ("uncommitted", held.uncommitted_bytes, max_uncommitted_bytes),
+            ("in flight to a peer", held.inflight_bytes, Some(limits.max_inflight_bytes + max_message_bytes)),
+            ("pending", held.pending_bytes, Some(limits.max_pending_bytes)),
         ];
         let over = budgets.into_iter().find(|(_, bytes, most)| most.is_some_and(|most| *bytes > most));
         over.map_or(Ok(()), |(what, bytes, most)| {
@@ -89,6 +89,6 @@ impl Budgets {
 }
 
 /// The bytes by which a leader may exceed a limit in one turn. They cover its no-op entry, a membership entry and one proposal.
-const OWN_BYTES_MAX: usize = 2 << 10;
+const MAX_OWN_BYTES: usize = 2 << 10;
 /// The approximate size of a client's command. The limit on uncommitted or pending bytes counts as reached when a command of this size no longer fits.
 const COMMAND_BYTES: usize = 32;

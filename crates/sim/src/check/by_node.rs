@@ -50,7 +50,7 @@ impl<T> ByNode<T> {
     fn slot(&mut self, node: NodeId) -> &mut Option<T> {
         let place = place(node);
         if place >= self.0.len() {
-            assert!(place < NODES_MAX, "the nodes of a run are counted from 1");
+            assert!(place < MAX_NODES, "the nodes of a run are counted from 1");
             self.0.resize_with(place + 1, || None);
         }
         &mut self.0[place]
@@ -69,4 +69,4 @@ fn place(node: NodeId) -> usize {
 /// The offset that is added to a node id to get a second map key, for a second process with the same id. No real node id is this high.
 const ASIDE: u64 = 1 << 10;
 /// An upper bound on the node ids in a `ByNode` map. No simulation reaches it.
-const NODES_MAX: usize = 1 << 16;
+const MAX_NODES: usize = 1 << 16;

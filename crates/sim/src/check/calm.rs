@@ -9,7 +9,7 @@ use super::violation::Violation;
 #[derive(Debug, Default)]
 pub(crate) struct Calm {
     /// The number of elected leaders that the check allows so far: those elected during start-up, plus one for each requested transfer.
-    leaders_max: u64,
+    max_leaders: u64,
     /// The time of the last request for a leadership transfer, in microseconds.
     asked_us: u64,
     /// The cluster's commit index at the time `moved_us`.
@@ -23,7 +23,7 @@ pub(crate) struct Calm {
 impl Calm {
     /// Records that a follower goes down. The check then allows no change of leader until the next request for a leadership transfer.
     pub(crate) fn on_absence(&mut self, leaders: u64) {
-        self.leaders_max = leaders;
+        self.max_leaders = leaders;
     }
 
     /// Whether a minority may get a false hint now; if so, records it. Hints in quick succession could add up to a majority.
@@ -37,16 +37,16 @@ impl Calm {
 
     /// Records a request for a leadership transfer, which allows one more change of leader.
     pub(crate) fn on_transfer(&mut self, now_us: u64, leaders: u64) {
-        (self.asked_us, self.leaders_max) = (now_us, leaders + 1);
+        (self.asked_us, self.max_leaders) = (now_us, leaders + 1);
     }
 
     /// Whether a leadership transfer may still be in progress: it was requested less than four election timeouts ago, and no new leader is elected.
     pub(crate) fn hands_over(&self, now_us: u64, leaders: u64, timeout_us: u64) -> bool {
-        leaders < self.leaders_max && now_us < self.asked_us + 4 * timeout_us
+        leaders < self.max_leaders && now_us < self.asked_us + 4 * timeout_us
     }
 
     /// Checks after each event that the leader is stable and that commits continue. `leaders` counts all leaders so far; `leads`
-    /// is true if a node leads now. `pause_us_max` is the longest allowed time without a commit; `u64::MAX` means no limit.
+    /// is true if a node leads now. `max_pause_us` is the longest allowed time without a commit; `u64::MAX` means no limit.
     ///
     /// # Errors
     /// When the leader changed without a reason, or nothing was committed for too long.
@@ -55,25 +55,25 @@ impl Calm {
         now_us: u64,
         (leaders, leads): (u64, bool),
         committed: Index,
-        pause_us_max: u64,
+        max_pause_us: u64,
     ) -> Result<(), Violation> {
         if now_us < WARM_US {
-            self.leaders_max = leaders;
+            self.max_leaders = leaders;
         }
-        if committed > self.committed || now_us < WARM_US || pause_us_max == u64::MAX {
+        if committed > self.committed || now_us < WARM_US || max_pause_us == u64::MAX {
             (self.committed, self.moved_us) = (committed, now_us);
         }
-        // The cluster may be without a leader only during a leadership transfer. A transfer sets `leaders_max` to `leaders + 1`, so equal values mean
+        // The cluster may be without a leader only during a leadership transfer. A transfer sets `max_leaders` to `leaders + 1`, so equal values mean
         // that no transfer is pending.
-        let lost = leaders == self.leaders_max && !leads;
-        if now_us >= WARM_US && (lost || leaders > self.leaders_max) {
+        let lost = leaders == self.max_leaders && !leads;
+        if now_us >= WARM_US && (lost || leaders > self.max_leaders) {
             let what = format!(
                 "{leaders} leaders by {now_us} us, {} are explained; now one leads: {leads}",
-                self.leaders_max
+                self.max_leaders
             );
             return Err(Violation::liveness("a returning node costs no leader", what));
         }
-        if now_us - self.moved_us > pause_us_max {
+        if now_us - self.moved_us > max_pause_us {
             let what = format!("nothing was committed from {} us to {now_us} us", self.moved_us);
             return Err(Violation::liveness("returns and transfers stop no write", what));
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_raft::types::{Index, NodeId};
 
 use super::violation::Violation;
-use crate::guest::{Guest, Invitation, STATE_SHOWN_BYTES_MAX, Told};
+use crate::guest::{Guest, Invitation, MAX_STATE_SHOWN_BYTES, Told};
 use crate::rng::Rng;
 
 /// The recorded replies and states of the user's state machine in one run.
@@ -176,7 +176,7 @@ fn state(bytes: &Bytes) -> String {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
         Ok(_) | Err(_) => bytes.escape_ascii().to_string(),
     };
-    if bytes.len() < STATE_SHOWN_BYTES_MAX { shown } else { shown + " …" }
+    if bytes.len() < MAX_STATE_SHOWN_BYTES { shown } else { shown + " …" }
 }
 
 /// The probability, in thousandths, that the final check restores a state machine from its snapshot after a command.

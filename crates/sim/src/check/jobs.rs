@@ -197,7 +197,7 @@ impl Jobs {
             | Command::Access(_)
             | Command::AccessBy { .. }
             | Command::Signed(_)
-            | Command::Hook { .. }
+            | Command::Webhook { .. }
             | Command::Drop { .. } => {
                 unreachable!("clients do not send this for jobs")
             }
@@ -431,7 +431,7 @@ pub(crate) fn is_job(command: &Command) -> bool {
         | Command::Migrate { machine, .. } => machine,
         Command::Propose(proposal) => &proposal.machine,
         Command::Take(take) => &take.machine,
-        Command::Access(_) | Command::AccessBy { .. } | Command::Signed(_) | Command::Hook { .. } => {
+        Command::Access(_) | Command::AccessBy { .. } | Command::Signed(_) | Command::Webhook { .. } => {
             return false;
         }
     };

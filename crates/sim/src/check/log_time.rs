@@ -32,7 +32,7 @@ pub struct LogTime {
 
 impl Default for LogTime {
     fn default() -> LogTime {
-        let bound_ms = Config::new(NodeId::new(1)).clock_skew_max_ms;
+        let bound_ms = Config::new(NodeId::new(1)).max_clock_skew_ms;
         LogTime {
             shown: BTreeMap::new(),
             newest_ms: 0,

@@ -29,9 +29,9 @@ pub fn key(value: &impl Hash) -> Vec<u8> {
 /// A fingerprint of these bytes.
 pub fn fingerprint(bytes: &[u8]) -> u64 {
     let mut hash = 0x9e37_79b9_7f4a_7c15_u64 ^ bytes.len() as u64;
-    for piece in bytes.chunks(8) {
+    for chunk in bytes.chunks(8) {
         let mut word = [0; 8];
-        word[..piece.len()].copy_from_slice(piece);
+        word[..chunk.len()].copy_from_slice(chunk);
         hash = mix(hash ^ u64::from_le_bytes(word), 0xa076_1d64_78bd_642f);
     }
     mix(hash, 0xe703_7ed1_a0b4_28db)
@@ -56,7 +56,7 @@ pub struct Fingerprints {
     /// The lowest five bytes of each fingerprint. Five zero bytes mark a free slot.
     slots: Vec<u8>,
     len: usize,
-    len_max: usize,
+    max_len: usize,
 }
 
 /// The result of inserting a fingerprint into the set.
@@ -71,13 +71,13 @@ pub enum Insert {
 }
 
 impl Fingerprints {
-    /// An empty set for `len_max` fingerprints, or for fewer if more would take more than `bytes_max` bytes. The system gives the
+    /// An empty set for `max_len` fingerprints, or for fewer if more would take more than `max_bytes` bytes. The system gives the
     /// memory page by page, as the table fills.
-    pub fn new(len_max: u64, bytes_max: usize) -> Fingerprints {
-        let len_max = usize::try_from(len_max).unwrap_or(usize::MAX);
-        let hundreds = (bytes_max / SLOT_BYTES / 100).min(len_max / FULL_PERCENT + 1).max(1);
-        let (len_max, slots) = (len_max.min(hundreds * FULL_PERCENT), hundreds * 100);
-        Fingerprints { slots: vec![0; slots * SLOT_BYTES], len: 0, len_max }
+    pub fn new(max_len: u64, max_bytes: usize) -> Fingerprints {
+        let max_len = usize::try_from(max_len).unwrap_or(usize::MAX);
+        let hundreds = (max_bytes / SLOT_BYTES / 100).min(max_len / FULL_PERCENT + 1).max(1);
+        let (max_len, slots) = (max_len.min(hundreds * FULL_PERCENT), hundreds * 100);
+        Fingerprints { slots: vec![0; slots * SLOT_BYTES], len: 0, max_len }
     }
 
     /// The number of fingerprints in the set.
@@ -111,7 +111,7 @@ impl Fingerprints {
                 return Insert::Known;
             }
             if place == FREE {
-                if self.len == self.len_max {
+                if self.len == self.max_len {
                     return Insert::Full;
                 }
                 place.copy_from_slice(&low);

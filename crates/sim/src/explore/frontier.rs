@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 /// A first-in, first-out queue of encoded states.
 #[derive(Default)]
 pub(super) struct Frontier {
-    pieces: VecDeque<Vec<u8>>,
+    chunks: VecDeque<Vec<u8>>,
     /// The total number of states ever pushed to this queue.
     len: u64,
 }
@@ -14,20 +14,20 @@ pub(super) struct Frontier {
 impl Frontier {
     /// Appends an encoded cluster state to the queue of states that wait to be explored.
     pub(super) fn push(&mut self, state: &[u8]) {
-        match self.pieces.back_mut() {
-            Some(piece) if piece.len() + state.len() <= PIECE_BYTES => piece.extend_from_slice(state),
+        match self.chunks.back_mut() {
+            Some(chunk) if chunk.len() + state.len() <= CHUNK_BYTES => chunk.extend_from_slice(state),
             _ => {
-                let mut piece = Vec::with_capacity(PIECE_BYTES.max(state.len()));
-                piece.extend_from_slice(state);
-                self.pieces.push_back(piece);
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES.max(state.len()));
+                chunk.extend_from_slice(state);
+                self.chunks.push_back(chunk);
             }
         }
         self.len += 1;
     }
 
     /// Removes and returns the oldest chunk, which holds a sequence of complete encoded states.
-    pub(super) fn take_piece(&mut self) -> Option<Vec<u8>> {
-        self.pieces.pop_front()
+    pub(super) fn take_chunk(&mut self) -> Option<Vec<u8>> {
+        self.chunks.pop_front()
     }
 
     /// The total number of states ever pushed to this queue, including states that were taken out again.
@@ -42,8 +42,8 @@ impl Frontier {
 
     /// The memory that the queued states use, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.pieces.len() * PIECE_BYTES
+        self.chunks.len() * CHUNK_BYTES
     }
 }
 
-const PIECE_BYTES: usize = 1 << 16;
+const CHUNK_BYTES: usize = 1 << 16;

@@ -296,7 +296,7 @@ fn config(node: NodeId, world: World) -> Config {
         heartbeat_ticks: HEARTBEAT_TICKS,
         // Nodes report no feature level: Raft does not depend on it, and recording the reports would multiply the states to explore.
         features: Level::default(),
-        append_bytes_max: if world.one_entry { 1 } else { sound.append_bytes_max },
+        max_append_bytes: if world.one_entry { 1 } else { sound.max_append_bytes },
         donation: world.donation,
         ..sound
     }

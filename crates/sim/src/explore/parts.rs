@@ -144,7 +144,7 @@ impl Parts {
     /// Whether the 16-bit ids for messages, entries, lists, memberships or snapshots are almost used up.
     pub fn is_full(&self) -> bool {
         let lens = [self.messages.len(), self.entries.len(), self.lists.len(), self.memberships.len()];
-        lens.iter().chain([&self.snapshots.len()]).any(|len| *len > PARTS_MAX)
+        lens.iter().chain([&self.snapshots.len()]).any(|len| *len > MAX_PARTS)
     }
 
     /// The estimated memory of the interned node states and messages, in bytes.
@@ -162,4 +162,4 @@ fn narrow(number: u32) -> u16 {
 const LOCAL_HEAP_BYTES: usize = 2_000;
 /// The search stops when an interning table with 16-bit ids has more values than this. The search checks this limit only after it has explored a
 /// state, and one state can add several values. So the limit leaves a margin below 2^16.
-const PARTS_MAX: usize = 60_000;
+const MAX_PARTS: usize = 60_000;

@@ -8,15 +8,15 @@ use crate::explore::action::Action;
 use crate::explore::fingerprint::{Fingerprints, Insert};
 use crate::explore::frontier::Frontier;
 use crate::explore::model::{Bounds, Model};
-use crate::explore::state::{MESSAGES_MAX, State};
+use crate::explore::state::{MAX_MESSAGES, State};
 
 /// The resource limits of a search.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// The maximum number of states. It determines the size of the fingerprint table.
-    pub states_max: u64,
+    pub max_states: u64,
     /// The maximum memory in bytes, by the search's own estimate.
-    pub bytes_max: usize,
+    pub max_bytes: usize,
 }
 
 /// How a search ended.
@@ -102,7 +102,7 @@ impl Search {
     }
 
     fn nothing_seen(limits: Limits) -> Fingerprints {
-        Fingerprints::new(limits.states_max + STATES_MARGIN, limits.bytes_max / 4 * 3)
+        Fingerprints::new(limits.max_states + STATES_MARGIN, limits.max_bytes / 4 * 3)
     }
 
     /// Visits every state, unless a rule is broken or a limit is reached first.
@@ -152,10 +152,10 @@ impl Search {
         while !self.found.is_empty() {
             let mut level = std::mem::take(&mut self.found);
             self.widest = self.widest.max(level.len());
-            while let Some(piece) = level.take_piece() {
+            while let Some(chunk) = level.take_chunk() {
                 let mut at = 0;
-                while at < piece.len() {
-                    at += state.decode(&piece[at..]);
+                while at < chunk.len() {
+                    at += state.decode(&chunk[at..]);
                     self.model.sum(&mut state);
                     look(&self.model, &state);
                     if let Err(ended) = self.expand(&state) {
@@ -163,7 +163,7 @@ impl Search {
                     }
                 }
                 self.count_bytes(level.bytes());
-                if self.bytes > self.limits.bytes_max {
+                if self.bytes > self.limits.max_bytes {
                     return Ended::Limit("memory");
                 }
             }
@@ -193,7 +193,7 @@ impl Search {
             }
             self.actions += 1;
             let Ok(origin) = u8::try_from(place) else { return Err(Ended::Limit("actions in a state")) };
-            if next.messages.len() > MESSAGES_MAX {
+            if next.messages.len() > MAX_MESSAGES {
                 return Err(Ended::Limit("messages in flight"));
             }
             match self.note(&next) {
@@ -211,7 +211,7 @@ impl Search {
         if let Some(origins) = &mut self.origins {
             origins.children.push(new);
         }
-        if self.seen.len() as u64 >= self.limits.states_max {
+        if self.seen.len() as u64 >= self.limits.max_states {
             return Err(Ended::Limit("states"));
         }
         if self.model.parts().is_full() { Err(Ended::Limit("distinct messages and logs")) } else { Ok(()) }
@@ -274,6 +274,6 @@ impl Search {
     }
 }
 
-/// Extra capacity for the table of visited states. Exploring one state can add many new states, so their number can exceed `states_max` before the
+/// Extra capacity for the table of visited states. Exploring one state can add many new states, so their number can exceed `max_states` before the
 /// search stops.
 const STATES_MARGIN: u64 = 256;

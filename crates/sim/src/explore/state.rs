@@ -27,7 +27,7 @@ impl Budgets {
     /// Packs the remaining counts of all kinds of action (proposals, crashes and so on) into one number, with four bits for each count.
     ///
     /// # Panics
-    /// If a count does not fit in four bits. Counts up to [`BUDGET_MAX`] always fit.
+    /// If a count does not fit in four bits. Counts up to [`MAX_BUDGET`] always fit.
     pub fn packed(self) -> u64 {
         let Budgets { proposals, crashes, heartbeats, silences, campaigns, .. } = self;
         let Budgets { snapshots, installs, transfers, changes, .. } = self;
@@ -35,7 +35,7 @@ impl Budgets {
         let common = [proposals, crashes, campaigns, heartbeats, silences];
         let rest = [snapshots, installs, transfers, changes];
         common.iter().chain(&rest).rev().fold(0, |packed, budget| {
-            assert!(*budget < 16, "a budget is at most {BUDGET_MAX}");
+            assert!(*budget < 16, "a budget is at most {MAX_BUDGET}");
             packed << 4 | u64::from(*budget)
         })
     }
@@ -173,6 +173,6 @@ impl Reader<'_> {
 }
 
 /// The maximum value of a field of `Budgets`. Each field limits how often one kind of action, such as a crash, may happen.
-pub const BUDGET_MAX: u8 = 14;
+pub const MAX_BUDGET: u8 = 14;
 /// The maximum number of messages in flight. If any state exceeds this limit, the whole search stops.
-pub const MESSAGES_MAX: usize = 200;
+pub const MAX_MESSAGES: usize = 200;

@@ -123,7 +123,7 @@ impl Ambush {
             cut_us: 0,
             is_cut: false,
             campaign_us: 0,
-            looks_left: LOOKS_MAX,
+            looks_left: MAX_LOOKS,
             clocks: members.iter().map(|(node, member)| (*node, member.clock_per_mille())).collect(),
             was_elected: false,
             was_written: false,
@@ -277,7 +277,7 @@ impl Ambush {
             self.set_ticks(scene, members, leader, SLOW_PER_MILLE);
         }
         if self.has(Trap::WallClocks) {
-            let (is_back, by_ms) = (self.rng.chance(500), self.rng.below(WALL_MS_MAX));
+            let (is_back, by_ms) = (self.rng.chance(500), self.rng.below(MAX_WALL_MS));
             let offset_ms = if is_back { WALL_START_MS - by_ms } else { WALL_START_MS + by_ms };
             for (_, member) in members.iter_mut().filter(|(node, _)| (**node == leader) == is_back) {
                 member.set_wall(offset_ms);
@@ -345,7 +345,7 @@ const WRITTEN: &str = "ambush: the first one was asked after a write of another"
 /// The rate of test reads on the isolated leader: the number of reads within the duration of one lease promise.
 const LOOKS_IN_PROMISE: u64 = 40;
 /// The maximum number of reads with which an isolated leader is probed.
-const LOOKS_MAX: u64 = 120;
+const MAX_LOOKS: u64 = 120;
 
 /// The time that a restarted node needs for its handshakes with all peers, in microseconds.
 const RECONNECT_US: u64 = 2_100;
@@ -355,4 +355,4 @@ const SLOW_PER_MILLE: u64 = 500;
 const FAST_PER_MILLE: u64 = 1500;
 
 /// The largest jump of a wall clock when the leader is isolated, in milliseconds.
-const WALL_MS_MAX: u64 = 60_000;
+const MAX_WALL_MS: u64 = 60_000;

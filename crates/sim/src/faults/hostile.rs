@@ -96,11 +96,11 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMess
             let answered = Answered { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
             PeerMessage::ForwardReply { answers: vec![(ticket, ForwardAnswer::Answered(answered))] }
         }
-        12 => PeerMessage::SnapshotAsk { last: EntryId::new(last.term.0, number), piece: number },
+        12 => PeerMessage::SnapshotAsk { last: EntryId::new(last.term.0, number), chunk: number },
         13 => PeerMessage::SnapshotFetching { last: EntryId::new(last.term.0, number) },
         14 => {
             let name = SnapshotName { last, bytes: number, check: 0 };
-            PeerMessage::SnapshotPiece { name, piece: number, bytes: Bytes::from_static(b"made up") }
+            PeerMessage::SnapshotChunk { name, chunk: number, bytes: Bytes::from_static(b"made up") }
         }
         _ => {
             let node = NodeId::new(1_000_000);
@@ -135,7 +135,7 @@ fn leaders_lie(rng: &mut Rng, last: EntryId) -> Message {
     Message::AppendRequest { prev: last, entries, commit: Index(next) }
 }
 
-/// A random Raft message. The caller sends it with a term above the highest term that a node accepts (`Raft::term_max`), so the receiver refuses it.
+/// A random Raft message. The caller sends it with a term above the highest term that a node accepts (`Raft::max_term`), so the receiver refuses it.
 fn any(rng: &mut Rng, last: EntryId) -> Message {
     match rng.below(8) {
         0 => Message::Heartbeat {

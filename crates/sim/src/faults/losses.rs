@@ -55,7 +55,7 @@ impl Faults {
         let mut candidates: Vec<EntryId> = store::ids_of(&before);
         candidates.retain(|_| self.rng.chance(per_mille));
         let mut found = before;
-        for id in candidates.into_iter().take(LOSSES_MAX) {
+        for id in candidates.into_iter().take(MAX_LOSSES) {
             let rot = *self.rng.pick(&ROTS).expect("there are ways");
             let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
             let Some(name) = rot.strike(&changed, id, &mut self.rng) else { continue };
@@ -153,9 +153,9 @@ fn look(scene: &Scene, member: &Member, disk: &SimDisk) -> Option<Stored> {
     fork.crash_losing_all();
     let voters = if scene.voters.contains(&member.node()) { scene.voters.as_slice() } else { &[] };
     let limits = &scene.profile.limits;
-    let (_, stored, _) = store::open(&fork, voters, limits.window_bytes_max, limits.segment_bytes).ok()?;
+    let (_, stored, _) = store::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes).ok()?;
     Some(stored)
 }
 
 /// The maximum number of entries that one fault tries to damage on a disk. It is small because each attempt copies the disk.
-const LOSSES_MAX: usize = 12;
+const MAX_LOSSES: usize = 12;

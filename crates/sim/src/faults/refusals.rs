@@ -36,7 +36,7 @@ impl Faults {
             let member = members.get_mut(node).expect("followers are members");
             member.on_connection_refused(scene, leader);
             if let Some((from, _)) = member.shown().filter(|_| is_sound && self.rng.chance(500)) {
-                scene.after(self.rng.below(RECONNECT_US_MAX), Event::Handshake { from, to: leader });
+                scene.after(self.rng.below(MAX_RECONNECT_US), Event::Handshake { from, to: leader });
             }
         }
         !followers.is_empty()
@@ -44,4 +44,4 @@ impl Faults {
 }
 
 /// The longest time until the leader accepts a connection again, in microseconds.
-const RECONNECT_US_MAX: u64 = 10_000;
+const MAX_RECONNECT_US: u64 = 10_000;

@@ -254,7 +254,7 @@ impl Cluster {
         running.waiting.extend(ready.write);
         for fetch in ready.fetches {
             let running = self.running_node(id)?;
-            let plan = running.log.plan(fetch.from, fetch.through, fetch.bytes_max);
+            let plan = running.log.plan(fetch.from, fetch.through, fetch.max_bytes);
             let plan = plan.ok_or("the log does not hold what is wanted back")?;
             let entries = plan.read(&disk).map_err(|error| error.to_string())?;
             running.raft.step(match fetch.purpose {
@@ -414,8 +414,8 @@ impl Cluster {
         let voters = if self.voters.contains(&id) { self.voters.clone() } else { Vec::new() };
         let segment_bytes = self.segment_bytes;
         let node = self.node(id)?;
-        let window_bytes_max = node.config.window_bytes_max;
-        let (log, stored, entries) = store::open(&node.disk, &voters, window_bytes_max, segment_bytes)
+        let max_window_bytes = node.config.max_window_bytes;
+        let (log, stored, entries) = store::open(&node.disk, &voters, max_window_bytes, segment_bytes)
             .map_err(|error| error.to_string())?;
         let snapshot = stored.snapshot.as_ref();
         let applied = snapshot.map(Applied::of_snapshot).unwrap_or_default();
@@ -441,11 +441,11 @@ impl Cluster {
 
     /// Delivers messages until none is in flight.
     pub(super) fn settle(&mut self) -> Result<(), String> {
-        for _ in 0..DELIVERIES_MAX {
+        for _ in 0..MAX_DELIVERIES {
             let Some(flying) = self.wire.next() else { return Ok(()) };
             self.arrive(&flying)?;
         }
-        Err(format!("{DELIVERIES_MAX} messages did not settle it"))
+        Err(format!("{MAX_DELIVERIES} messages did not settle it"))
     }
 
     fn arrive(&mut self, flying: &Flying) -> Result<(), String> {
@@ -606,4 +606,4 @@ pub(super) fn broken(result: Result<(), Violation>) -> Result<(), String> {
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The maximum number of messages that `settle` delivers. More messages indicate a livelock.
-const DELIVERIES_MAX: u64 = 10_000;
+const MAX_DELIVERIES: u64 = 10_000;

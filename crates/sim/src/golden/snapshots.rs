@@ -39,12 +39,12 @@ impl Cluster {
     pub(super) fn fetch_snapshot(&mut self, id: NodeId, from: NodeId) -> Result<(), String> {
         let source = SnapshotFile::newest(&self.node(from)?.disk, &store::SNAPSHOTS).map_err(words)?;
         let source = source.ok_or("there is no snapshot")?;
-        let piece = |number| source.piece(number).map_err(words)?.ok_or("a piece is missing".to_owned());
+        let chunk = |number| source.chunk(number).map_err(words)?.ok_or("a chunk is missing".to_owned());
         let disk = self.node(id)?.disk.clone();
-        let mut incoming = Incoming::begin(&disk, store::SNAPSHOTS, &piece(0)?).map_err(words)?;
-        while incoming.next() < incoming.pieces() {
+        let mut incoming = Incoming::begin(&disk, store::SNAPSHOTS, &chunk(0)?).map_err(words)?;
+        while incoming.next() < incoming.chunks() {
             let next = incoming.next();
-            incoming.take(next, &piece(next)?).map_err(words)?;
+            incoming.take(next, &chunk(next)?).map_err(words)?;
         }
         let meta = incoming.finish().map_err(words)?;
         self.turn(id, vec![Input::SnapshotReceived(meta)])

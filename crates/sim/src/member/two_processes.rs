@@ -1,4 +1,4 @@
-//! Two processes of one node: one runs on the data folder, and a newer one starts on a copy of it.
+//! Two processes of one node: one runs on the data directory, and a newer one starts on a copy of it.
 //!
 //! Each peer has one two-way connection with the node, to the process that the peer accepted last. The other process loses its
 //! connection, reconnects, and learns that the peer has seen a newer start of the node (`crates/transport/src/listener.rs`).

@@ -99,13 +99,13 @@ fn an_install_is_all_or_nothing() -> bool {
     take(&peer, 40).expect("the disk is sound");
     let sent = SnapshotFile::open(&peer, &SNAPSHOTS, EntryId::new(1, 40)).expect("the disk is sound");
     let sent = sent.expect("it was taken just now");
-    let piece = |number| sent.piece(number).expect("the disk is sound").expect("all pieces are there");
+    let chunk = |number| sent.chunk(number).expect("the disk is sound").expect("all chunks are there");
     (0..20).all(|operations| {
         let disk = filled();
         let mut log = open(&disk).expect("the disk is sound");
-        let mut incoming = Incoming::begin(&disk, SNAPSHOTS, &piece(0)).expect("the disk is sound");
-        for number in 1..sent.pieces() {
-            incoming.take(number, &piece(number)).expect("the disk is sound");
+        let mut incoming = Incoming::begin(&disk, SNAPSHOTS, &chunk(0)).expect("the disk is sound");
+        for number in 1..sent.chunks() {
+            incoming.take(number, &chunk(number)).expect("the disk is sound");
         }
         let meta = incoming.finish().expect("the disk is sound");
         disk.crash_after(operations);
@@ -202,7 +202,7 @@ fn entry(index: u64) -> Entry {
 /// The cluster id in all disk scenarios.
 const CLUSTER: ClusterId = ClusterId(*b"broken disk tale");
 const SNAPSHOTS: SnapshotOptions =
-    SnapshotOptions { cluster: CLUSTER, group: GroupId(0), piece_bytes: 8, level_max: Level::FIRST };
+    SnapshotOptions { cluster: CLUSTER, group: GroupId(0), chunk_bytes: 8, max_level: Level::FIRST };
 const VOTED: HardState = HardState { term: Term(1), vote: None, behind: false };
 /// The name of a log's first segment.
 const SEGMENT: &str = "wal/0000000000000001.seg";

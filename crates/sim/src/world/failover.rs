@@ -6,13 +6,13 @@ use crate::profile::{Profile, SECOND_US};
 use crate::rng::Rng;
 use crate::trace::TraceMode;
 use crate::world::World;
-use crate::world::shapes::{TIMEOUTS_MAX, WARM_US, profile};
+use crate::world::shapes::{MAX_TIMEOUTS, WARM_US, profile};
 
 /// Kills the leader of a cluster of `nodes` voters. Returns the time until a new leader has committed
 /// an entry, in thousandths of the shortest election timeout.
 ///
 /// # Errors
-/// A rule that was broken, or no commit within [`TIMEOUTS_MAX`] election timeouts.
+/// A rule that was broken, or no commit within [`MAX_TIMEOUTS`] election timeouts.
 pub fn measure(seed: u64, nodes: u64) -> Result<u64, Violation> {
     let mut world = World::with_profile(seed, Profile { nodes, ..profile(seed) }, TraceMode::Off);
     world.begin()?;
@@ -23,7 +23,7 @@ pub fn measure(seed: u64, nodes: u64) -> Result<u64, Violation> {
     leader.crash(&mut world.scene, false);
     let timeout_us = world.scene.profile.limits.election_timeout_ticks * TICK_US;
     while world.scene.checks.committed() <= known {
-        if world.scene.now_us > killed_us + TIMEOUTS_MAX * timeout_us {
+        if world.scene.now_us > killed_us + MAX_TIMEOUTS * timeout_us {
             return Err(Violation::liveness("a dead leader is replaced", world.describe()));
         }
         world.advance()?;

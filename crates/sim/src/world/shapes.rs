@@ -43,7 +43,7 @@ impl Shape {
     }
 
     /// The time from the partition to the first commit of a new entry, in thousandths of the longest election timeout. `None` if no
-    /// new entry is committed within [`TIMEOUTS_MAX`] timeouts.
+    /// new entry is committed within [`MAX_TIMEOUTS`] timeouts.
     ///
     /// # Errors
     /// A rule that was broken.
@@ -70,7 +70,7 @@ impl Shape {
         let known = world.members.values().filter_map(|member| member.last_index()).max().unwrap_or_default();
         let timeout_us = 2 * world.scene.profile.limits.election_timeout_ticks * TICK_US;
         while world.scene.checks.committed() <= known.next() {
-            if world.scene.now_us > cut_us + TIMEOUTS_MAX * timeout_us {
+            if world.scene.now_us > cut_us + MAX_TIMEOUTS * timeout_us {
                 return Ok(None);
             }
             world.advance()?;
@@ -122,4 +122,4 @@ pub(super) const WARM_US: u64 = 2 * SECOND_US;
 /// For `ConstrainedBehind`: how long the lagging node gets no messages from the leader before the partition. Less than an election timeout.
 const BEHIND_US: u64 = 100_000;
 /// The time limit of a measurement, as a multiple of the longest election timeout.
-pub const TIMEOUTS_MAX: u64 = 25;
+pub const MAX_TIMEOUTS: u64 = 25;

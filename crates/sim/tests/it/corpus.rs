@@ -23,7 +23,7 @@ fn check(text: &str, expected: Result<&str, &str>) {
 
 #[test]
 fn runs_that_once_failed_hold_and_have_their_stories() {
-    for page in corpus::read(&corpus::default_folder()).expect("the corpus can be read") {
+    for page in corpus::read(&corpus::default_directory()).expect("the corpus can be read") {
         if let Some(what) = page.lacks() {
             panic!("{what}");
         }

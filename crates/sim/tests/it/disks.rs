@@ -61,7 +61,7 @@ fn a_read_only_disk_allows_no_change_and_syncs_what_was_written_before() {
         disk.rename("file", "other").err(),
         disk.remove("file").err(),
         disk.set_len(&file, 0).err(),
-        disk.create_dir("folder").err(),
+        disk.create_dir("directory").err(),
         disk.lock("lock").err(),
     ];
     for error in refused {

@@ -10,7 +10,7 @@ use quorate_sim::explore::search::{Ended, Found, Limits, Search};
 use quorate_sim::explore::state::{Budgets, State};
 use quorate_sim::explore::world::{Changes, World};
 
-const LIMITS: Limits = Limits { states_max: 1_000_000, bytes_max: 1 << 28 };
+const LIMITS: Limits = Limits { max_states: 1_000_000, max_bytes: 1 << 28 };
 
 fn bounds(nodes: u8, terms: u8, proposals: u8, crashes: u8) -> Bounds {
     let budgets = Budgets { proposals, crashes, ..Budgets::default() };
@@ -177,29 +177,29 @@ fn what_is_not_told_apart_hides_no_state_of_changing_members() {
 
 #[test]
 fn a_search_ends_at_its_limits_and_says_so() {
-    let found = Search::new(bounds(3, 2, 1, 1), Limits { states_max: 1_000, ..LIMITS }).run();
+    let found = Search::new(bounds(3, 2, 1, 1), Limits { max_states: 1_000, ..LIMITS }).run();
     assert_eq!(found.ended, Ended::Limit("states"));
     assert!((1_000..1_100).contains(&found.states), "{}", found.states);
 
-    let found = Search::new(bounds(3, 2, 1, 1), Limits { bytes_max: 1 << 18, ..LIMITS }).run();
+    let found = Search::new(bounds(3, 2, 1, 1), Limits { max_bytes: 1 << 18, ..LIMITS }).run();
     assert_eq!(found.ended, Ended::Limit("memory"));
 }
 
 #[test]
 fn a_table_of_fingerprints_knows_what_it_has_seen_and_keeps_its_bound() {
-    const LEN_MAX: u64 = 20_000;
-    let mut table = Fingerprints::new(LEN_MAX, 1 << 20);
+    const MAX_LEN: u64 = 20_000;
+    let mut table = Fingerprints::new(MAX_LEN, 1 << 20);
     let numbers = |from: u64| (from..).map(|number| fingerprint(&number.to_le_bytes()));
     let new = numbers(0).take_while(|number| table.insert(*number) == Insert::New).count() as u64;
-    assert!((LEN_MAX - 200..=LEN_MAX).contains(&new), "{new} fingerprints");
+    assert!((MAX_LEN - 200..=MAX_LEN).contains(&new), "{new} fingerprints");
     assert_eq!(table.insert(numbers(new).next().unwrap()), Insert::Full);
     for number in numbers(0).take(usize::try_from(new).unwrap()) {
         assert_eq!(table.insert(number), Insert::Known);
     }
-    let small = Fingerprints::new(LEN_MAX, 1 << 16);
+    let small = Fingerprints::new(MAX_LEN, 1 << 16);
     assert!(small.bytes() <= 1 << 16, "{} bytes", small.bytes());
     // The hash table marks free slots with zero, but it must still be able to store the fingerprint 0.
-    let mut table = Fingerprints::new(LEN_MAX, 1 << 20);
+    let mut table = Fingerprints::new(MAX_LEN, 1 << 20);
     assert_eq!([table.insert(0), table.insert(0)], [Insert::New, Insert::Known]);
 }
 

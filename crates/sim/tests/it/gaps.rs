@@ -23,7 +23,7 @@ fn check(bug: Bug, classes: &[Class], rules: &[&str]) {
         };
         let limits = Limits {
             segment_bytes: 4 << 10,
-            snapshot_log_bytes_min: 1,
+            min_snapshot_log_bytes: 1,
             client_pause_us: 10_000,
             ..Limits::ordinary()
         };

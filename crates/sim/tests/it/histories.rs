@@ -6,7 +6,7 @@ use quorate_sim::check::linearizable::random::{self, Shape};
 use quorate_sim::check::linearizable::search::{Verdict, judge};
 use quorate_sim::rng::Rng;
 
-const STEPS_MAX: u64 = 1_000_000;
+const MAX_STEPS: u64 = 1_000_000;
 
 /// Builds the history of one object from `script`, and asserts that both checkers give the verdict `linearizable`. Each word is
 /// an event and begins with a process number. Calls: `1:W5` writes 5, `1:A5` appends 5, `1:+5` adds 5, `1:R` reads. Answers:
@@ -35,7 +35,7 @@ fn check(kind: Kind, script: &str, linearizable: bool) {
             _ => panic!("no such word: {word}"),
         }
     }
-    let verdict = judge(&history, STEPS_MAX).0;
+    let verdict = judge(&history, MAX_STEPS).0;
     assert_eq!(verdict == Verdict::Linearizable, linearizable, "{script}: {verdict:?}");
     assert_eq!(brute::is_linearizable(&history), linearizable, "{script}, every order tried");
 }
@@ -96,7 +96,7 @@ fn the_search_agrees_with_trying_every_order_on_ten_thousand_small_histories() {
         };
         let mut history = random::honest(&mut rng, shape);
         let forged = number % 3 != 0 && random::forge(&mut rng, &mut history);
-        let verdict = judge(&history, STEPS_MAX).0;
+        let verdict = judge(&history, MAX_STEPS).0;
         let linearizable = brute::is_linearizable(&history);
         assert_eq!(
             verdict == Verdict::Linearizable,
@@ -117,12 +117,12 @@ fn a_large_honest_history_is_linearizable_and_a_forged_one_is_not() {
     for seed in 0..5 {
         let mut rng = Rng::stream(seed, "large histories");
         let history = random::honest(&mut rng, shape);
-        assert_eq!(judge(&history, STEPS_MAX).0, Verdict::Linearizable, "seed {seed}");
+        assert_eq!(judge(&history, MAX_STEPS).0, Verdict::Linearizable, "seed {seed}");
         let mut forged = history;
         for _ in 0..5 {
             random::forge(&mut rng, &mut forged);
         }
-        let verdict = judge(&forged, STEPS_MAX).0;
+        let verdict = judge(&forged, MAX_STEPS).0;
         assert!(matches!(verdict, Verdict::Broken { .. }), "seed {seed}: {verdict:?}");
     }
 }

@@ -11,7 +11,7 @@ use quorate_sim::world::DRILL_FAULT;
 
 /// Tests `shrink` without running a simulation: `fails` decides whether a variant of the run fails. The initial run has five nodes, eight clients and
 /// 64 faults, and every setting differs from its default.
-fn check(runs_max: u64, fails: impl Fn(&Recipe) -> bool) -> Shrunk {
+fn check(max_runs: u64, fails: impl Fn(&Recipe) -> bool) -> Shrunk {
     let failing = |recipe: &Recipe| Failure {
         nodes: recipe.nodes.unwrap_or(5),
         clients: recipe.clients.unwrap_or(8),
@@ -30,7 +30,7 @@ fn check(runs_max: u64, fails: impl Fn(&Recipe) -> bool) -> Shrunk {
     };
     let recipe = Recipe::new(1);
     let before = failing(&recipe);
-    shrink(recipe, before, runs_max, |recipe| fails(recipe).then(|| failing(recipe)))
+    shrink(recipe, before, max_runs, |recipe| fails(recipe).then(|| failing(recipe)))
 }
 
 #[test]

@@ -19,11 +19,11 @@ fn check(line: &str, code: i32, words: &[&str]) -> String {
     text
 }
 
-/// Returns the path of a temporary folder for one test. Deletes the folder if an earlier run left it behind.
-fn folder(name: &str) -> PathBuf {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = fs::remove_dir_all(&folder);
-    folder
+/// Returns the path of a temporary directory for one test. Deletes the directory if an earlier run left it behind.
+fn directory(name: &str) -> PathBuf {
+    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let _ = fs::remove_dir_all(&directory);
+    directory
 }
 
 const SHORT: &str = "--seed 1 --until 6s";
@@ -87,15 +87,15 @@ fn a_replay_begins_and_ends_with_its_seed_and_tells_all_of_it() {
 
 #[test]
 fn a_failing_run_is_written_into_the_corpus_and_runs_first_from_then_on() {
-    let folder = folder("a failing run is written").display().to_string().replace(' ', "-");
-    let _ = fs::remove_dir_all(&folder);
-    let many = |more: &str| format!("many --seeds 1 --until 6s --corpus {folder} {more}");
+    let directory = directory("a failing run is written").display().to_string().replace(' ', "-");
+    let _ = fs::remove_dir_all(&directory);
+    let many = |more: &str| format!("many --seeds 1 --until 6s --corpus {directory} {more}");
     check(
         &many("--from 3 --drill liveness"),
         12,
         &["written to", "replay --seed 3", "shrink --seed 3", "failing seed 3"],
     );
-    let page = format!("{folder}/seed-3-until-6s-drill-liveness.txt");
+    let page = format!("{directory}/seed-3-until-6s-drill-liveness.txt");
     let text = fs::read_to_string(&page).expect("the page was written");
     assert!(
         text.starts_with(
@@ -104,14 +104,14 @@ fn a_failing_run_is_written_into_the_corpus_and_runs_first_from_then_on() {
         "{text}"
     );
     check(&many("--from 9"), 12, &["this run is kept in", "its story is not told yet", "failing seed 3"]);
-    fs::write(&page, text.replace(" --drill liveness", "")).expect("the folder is ours");
+    fs::write(&page, text.replace(" --drill liveness", "")).expect("the directory is ours");
     check(&many("--from 9"), 0, &["1 runs of the corpus", "2 runs, each", "last seed 9: all rules held"]);
-    fs::write(&page, "seed 3\n").expect("the folder is ours");
+    fs::write(&page, "seed 3\n").expect("the directory is ours");
     check(&many("--from 9"), 2, &["the corpus cannot be read", "a page has the lines"]);
 }
 
 #[test]
-fn what_fails_on_purpose_is_not_kept_unless_a_folder_is_named() {
+fn what_fails_on_purpose_is_not_kept_unless_a_directory_is_named() {
     check("many --seeds 1 --until 6s --drill safety --no-corpus", 11, &["not written: --no-corpus"]);
     check("many --seeds 1 --until 6s --drill safety --standard", 11, &["not written: it fails on purpose"]);
 }

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// A certificate authority for tests, with a temporary folder for its certificates.
+/// A certificate authority for tests, with a temporary directory for its certificates.
 struct Issuer {
     authority: Authority,
     dir: TempDir,
@@ -23,18 +23,18 @@ struct Issuer {
 
 impl Issuer {
     fn new(domain: &str) -> Issuer {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         Issuer { authority: Authority::create(dir.path(), domain).expect("an authority"), dir }
     }
 
-    fn folder(&self, holder: &Holder, valid: RangeInclusive<SystemTime>) -> PathBuf {
-        let folder = self.dir.path().join(holder.to_string());
-        self.authority.issue(holder, &[], valid, &folder).expect("a certificate");
-        folder
+    fn directory(&self, holder: &Holder, valid: RangeInclusive<SystemTime>) -> PathBuf {
+        let directory = self.dir.path().join(holder.to_string());
+        self.authority.issue(holder, &[], valid, &directory).expect("a certificate");
+        directory
     }
 
     fn node(&self, id: u64) -> Tls {
-        Tls::open(&self.folder(&Holder::Node(id), from_now(DAY))).expect("a valid folder")
+        Tls::open(&self.directory(&Holder::Node(id), from_now(DAY))).expect("a valid directory")
     }
 }
 
@@ -72,14 +72,14 @@ async fn a_node_refuses_wrong_certificates() {
     let node = ours.node(1);
     let now = SystemTime::now();
     let caller = |issuer: &Issuer, holder: Holder, valid| {
-        let folder = issuer.folder(&holder, valid);
+        let directory = issuer.directory(&holder, valid);
         // Make the TLS client trust the node's certificate authority, so that only the node can refuse the handshake.
-        std::fs::copy(ours.dir.path().join("ca.crt"), folder.join("ca.crt")).expect("it is copied");
-        ClientTls::open(&folder).expect("a client does not check its own certificate")
+        std::fs::copy(ours.dir.path().join("ca.crt"), directory.join("ca.crt")).expect("it is copied");
+        ClientTls::open(&directory).expect("a client does not check its own certificate")
     };
     let two = Holder::Node(2);
     let without = ours.dir.path().join("without");
-    std::fs::create_dir(&without).expect("a folder");
+    std::fs::create_dir(&without).expect("a directory");
     std::fs::copy(ours.dir.path().join("ca.crt"), without.join("ca.crt")).expect("it is copied");
     let cases = [
         (caller(&ours, two.clone(), from_now(DAY)), "accepted node 2"),
@@ -104,9 +104,9 @@ async fn nodes_of_another_domain_are_refused() {
     let both =
         [&orders, &jobs].map(|issuer| std::fs::read(issuer.dir.path().join("ca.crt")).expect("it is there"));
     let nodes = [(&orders, 1), (&jobs, 2)].map(|(issuer, id)| {
-        let folder = issuer.folder(&Holder::Node(id), from_now(DAY));
-        std::fs::write(folder.join("ca.crt"), both.concat()).expect("it is replaced");
-        Tls::open(&folder).expect("a valid folder")
+        let directory = issuer.directory(&Holder::Node(id), from_now(DAY));
+        std::fs::write(directory.join("ca.crt"), both.concat()).expect("it is replaced");
+        Tls::open(&directory).expect("a valid directory")
     });
     let (near, far) = pair().await;
     let (called, calling) = tokio::join!(nodes[0].accept_node(far), nodes[1].connect_node(near));
@@ -119,17 +119,17 @@ async fn nodes_of_another_domain_are_refused() {
 async fn a_node_does_not_start_with_a_certificate_that_others_refuse() {
     let ours = Issuer::new("orders");
     let now = SystemTime::now();
-    let error = |holder, valid| match Tls::open(&ours.folder(&holder, valid)) {
+    let error = |holder, valid| match Tls::open(&ours.directory(&holder, valid)) {
         Ok(tls) => tls.check_node(1).expect_err("the wrong certificate").to_string(),
         Err(error) => error.to_string(),
     };
     assert!(error(Holder::Node(1), now - 2 * DAY..=now - DAY).contains("has expired"));
     assert!(error(Holder::Node(2), from_now(DAY)).contains("is for node 2, and this is node 1"));
-    let folder = ours.folder(&Holder::Node(1), from_now(DAY));
-    std::fs::write(folder.join("tls.key"), "no key").expect("it is replaced");
-    assert!(Tls::open(&folder).expect_err("no key").to_string().contains("tls.key is not a private key"));
-    std::fs::write(folder.join("ca.crt"), vec![b'x'; 2 << 20]).expect("it is replaced");
-    assert!(Tls::open(&folder).expect_err("too large").to_string().contains("more than"));
+    let directory = ours.directory(&Holder::Node(1), from_now(DAY));
+    std::fs::write(directory.join("tls.key"), "no key").expect("it is replaced");
+    assert!(Tls::open(&directory).expect_err("no key").to_string().contains("tls.key is not a private key"));
+    std::fs::write(directory.join("ca.crt"), vec![b'x'; 2 << 20]).expect("it is replaced");
+    assert!(Tls::open(&directory).expect_err("too large").to_string().contains("more than"));
 }
 
 /// New certificates are used for new connections. An open connection ends if its certificate would be refused now.
@@ -147,17 +147,17 @@ async fn certificates_are_replaced_while_connections_are_open() {
     assert!(matches!(stream, Stream::Tls(_)) && &text == b"hello");
 
     assert_eq!(nodes[0].reload(), Ok(false), "nothing has changed");
-    let folder = old.folder(&Holder::Node(1), from_now(2 * DAY));
+    let directory = old.directory(&Holder::Node(1), from_now(2 * DAY));
     assert_eq!(nodes[0].reload(), Ok(true), "a renewed certificate");
     let refused = nodes[0].until_refused(&shown);
     tokio::pin!(refused);
     let still_valid = tokio::time::timeout(Duration::from_millis(1), &mut refused).await;
     still_valid.expect_err("the authority is the same");
 
-    new.authority.issue(&Holder::Node(1), &[], from_now(DAY), &folder).expect("a certificate");
+    new.authority.issue(&Holder::Node(1), &[], from_now(DAY), &directory).expect("a certificate");
     assert_eq!(nodes[0].reload(), Ok(true), "a new authority");
     let reason = tokio::time::timeout(Duration::from_secs(60), refused).await;
     assert!(reason.expect("the connection is closed").contains("has not signed"));
-    new.authority.issue(&Holder::Node(3), &[], from_now(DAY), &folder).expect("a certificate");
+    new.authority.issue(&Holder::Node(3), &[], from_now(DAY), &directory).expect("a certificate");
     assert!(nodes[0].reload().expect_err("another node").to_string().contains("node/3"));
 }

@@ -4,17 +4,17 @@
 use bytes::{Bytes, BytesMut};
 use quorate_transport::{FRAME_HEADER_BYTES, Frame, FrameError, FrameReader};
 
-const BODY_BYTES_MAX: usize = 4_096;
+const MAX_BODY_BYTES: usize = 4_096;
 const READ_BUFFER_BYTES: usize = 1_024;
 
-/// Reads `bytes` in pieces of `piece` bytes. Returns the frames and how the connection ended.
-fn read(bytes: &[u8], piece: usize) -> (Vec<Frame>, Result<(), FrameError>) {
-    let mut reader = FrameReader::new(BODY_BYTES_MAX, READ_BUFFER_BYTES);
+/// Reads `bytes` in chunks of `chunk` bytes. Returns the frames and how the connection ended.
+fn read(bytes: &[u8], chunk: usize) -> (Vec<Frame>, Result<(), FrameError>) {
+    let mut reader = FrameReader::new(MAX_BODY_BYTES, READ_BUFFER_BYTES);
     let mut frames = Vec::new();
-    for piece in bytes.chunks(piece) {
-        reader.space().extend_from_slice(piece);
+    for chunk in bytes.chunks(chunk) {
+        reader.space().extend_from_slice(chunk);
         assert!(
-            reader.capacity_bytes() <= 2 * (BODY_BYTES_MAX + FRAME_HEADER_BYTES),
+            reader.capacity_bytes() <= 2 * (MAX_BODY_BYTES + FRAME_HEADER_BYTES),
             "memory stays within the limit"
         );
         loop {
@@ -48,10 +48,10 @@ fn encode(frames: &[Frame]) -> Vec<u8> {
 }
 
 #[test]
-fn frames_survive_any_cut_into_pieces() {
+fn frames_survive_any_cut_into_chunks() {
     let bytes = encode(&frames());
-    for piece in 1..=bytes.len() {
-        assert_eq!(read(&bytes, piece), (frames(), Ok(())), "in pieces of {piece} bytes");
+    for chunk in 1..=bytes.len() {
+        assert_eq!(read(&bytes, chunk), (frames(), Ok(())), "in chunks of {chunk} bytes");
     }
 }
 
@@ -90,13 +90,13 @@ fn each_truncation_is_detected() {
 
 #[test]
 fn a_length_above_the_limit_takes_no_memory() {
-    let at_limit = Frame { kind: 1, body: Bytes::from(vec![5; BODY_BYTES_MAX]) };
+    let at_limit = Frame { kind: 1, body: Bytes::from(vec![5; MAX_BODY_BYTES]) };
     assert_eq!(read(&encode(std::slice::from_ref(&at_limit)), 512), (vec![at_limit], Ok(())));
-    for body_len in [BODY_BYTES_MAX + 1, 1 << 20] {
+    for body_len in [MAX_BODY_BYTES + 1, 1 << 20] {
         let bytes = encode(&[Frame { kind: 1, body: Bytes::from(vec![5; body_len]) }]);
-        let mut reader = FrameReader::new(BODY_BYTES_MAX, READ_BUFFER_BYTES);
+        let mut reader = FrameReader::new(MAX_BODY_BYTES, READ_BUFFER_BYTES);
         reader.space().extend_from_slice(&bytes[..FRAME_HEADER_BYTES]);
-        let too_large = FrameError::TooLarge { len_bytes: body_len as u64, max_bytes: BODY_BYTES_MAX as u64 };
+        let too_large = FrameError::TooLarge { len_bytes: body_len as u64, max_bytes: MAX_BODY_BYTES as u64 };
         assert_eq!(reader.next_frame(), Err(too_large));
         reader.space();
         assert!(reader.capacity_bytes() <= 2 * READ_BUFFER_BYTES, "{} bytes taken", reader.capacity_bytes());
@@ -125,7 +125,7 @@ fn random_bytes_are_no_frames() {
 #[test]
 fn small_bodies_leave_the_read_buffer() {
     let body_len = |len: usize| {
-        let mut reader = FrameReader::new(BODY_BYTES_MAX, READ_BUFFER_BYTES);
+        let mut reader = FrameReader::new(MAX_BODY_BYTES, READ_BUFFER_BYTES);
         let two = [
             Frame { kind: 1, body: Bytes::from(vec![9; len]) },
             Frame { kind: 2, body: Bytes::from(vec![9; len]) },

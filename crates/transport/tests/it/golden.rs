@@ -19,7 +19,7 @@ fn the_bytes_of_version_1_are_as_recorded() {
         Identity { cluster, group: GroupId(0), node: NodeId::new(1), incarnation: 0x0123_4567_89AB_CDEF };
     let start = StartId { number: 3, value: 0x3333 };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
-    let hello = Hello { version_min: 1, version_max: 1, from, start, to, lane, behind: false, probe: None };
+    let hello = Hello { min_version: 1, max_version: 1, from, start, to, lane, behind: false, probe: None };
     let welcome =
         Welcome { version: 1, node: to, shown: Shown { incarnation: 0xFEDC, start, behind: false } };
     let refusal = Refusal { code: RefusalCode::WrongNode, text: "this is n3".to_owned(), known_start: None };

@@ -3,7 +3,7 @@
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    Answer, HandshakeError, Hello, Identity, Lane, Refusal, RefusalCode, Shown, WIRE_VERSION_MAX, Welcome,
+    Answer, HandshakeError, Hello, Identity, Lane, MAX_WIRE_VERSION, Refusal, RefusalCode, Shown, Welcome,
 };
 
 use crate::support::START;
@@ -16,7 +16,7 @@ fn hello() -> Hello {
         incarnation: 0xA1,
     };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
-    Hello { version_min: 0, version_max: 3, from, start: START, to, lane, behind: false, probe: None }
+    Hello { min_version: 0, max_version: 3, from, start: START, to, lane, behind: false, probe: None }
 }
 
 fn answers() -> [Answer; 3] {
@@ -144,9 +144,9 @@ fn each_wrong_caller_is_refused_by_name() {
     let itself = Identity { node: NodeId::new(2), ..hello().from };
     let cases = [
         (hello(), Ok(1)),
-        (Hello { version_max: 1, ..hello() }, Ok(1)),
+        (Hello { max_version: 1, ..hello() }, Ok(1)),
         (
-            Hello { version_min: 7, version_max: 9, ..hello() },
+            Hello { min_version: 7, max_version: 9, ..hello() },
             Err((RefusalCode::NoCommonVersion, "upgrade the older")),
         ),
         (
@@ -158,7 +158,7 @@ fn each_wrong_caller_is_refused_by_name() {
         (Hello { from: itself, ..hello() }, Err((RefusalCode::WrongNode, "two nodes were given the same"))),
     ];
     for (hello, expected) in cases {
-        match (hello.judge(&local, WIRE_VERSION_MAX), expected) {
+        match (hello.judge(&local, MAX_WIRE_VERSION), expected) {
             (Ok(version), Ok(expected)) => assert_eq!(version, expected),
             (Err(refusal), Err((code, words))) => {
                 assert_eq!(refusal.code, code);

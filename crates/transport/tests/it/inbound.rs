@@ -37,7 +37,7 @@ async fn check_refused(hello: Hello, code: RefusalCode) {
 #[tokio::test]
 async fn each_wrong_caller_is_refused() {
     check_refused(
-        Hello { version_min: 7, version_max: 9, ..hello(identity(1), 2) },
+        Hello { min_version: 7, max_version: 9, ..hello(identity(1), 2) },
         RefusalCode::NoCommonVersion,
     )
     .await;
@@ -207,8 +207,8 @@ async fn nothing_of_an_older_connection_arrives_after_the_newer_one() {
 /// lost.
 #[tokio::test]
 async fn a_full_inbox_slows_the_sender_down() {
-    let mut one = Node::new(identity(1), TransportConfig { peer_queue_len_max: 16, ..config() });
-    let mut two = Node::new(identity(2), TransportConfig { inbound_batch_len_max: 2, ..config() });
+    let mut one = Node::new(identity(1), TransportConfig { max_peer_queue_len: 16, ..config() });
+    let mut two = Node::new(identity(2), TransportConfig { max_inbound_batch_len: 2, ..config() });
     let link = one.link(2, two.listen().await.local_addr().to_string());
     one.up().await;
     let mut accepted = 0u32;
@@ -235,15 +235,15 @@ async fn a_full_inbox_slows_the_sender_down() {
 async fn what_lies_in_the_inbox_of_one_connection_is_bounded_in_bytes() {
     const BODY_BYTES: usize = 64_000;
     let limits = || TransportConfig {
-        frame_body_bytes_max: BODY_BYTES,
-        inbound_bytes_max: frame(1, vec![0; BODY_BYTES]).wire_len_bytes(),
-        inbound_batch_len_max: 1,
-        peer_queue_len_max: 16,
+        max_frame_body_bytes: BODY_BYTES,
+        max_inbound_bytes: frame(1, vec![0; BODY_BYTES]).wire_len_bytes(),
+        max_inbound_batch_len: 1,
+        max_peer_queue_len: 16,
         ..config()
     };
     assert_eq!(limits().validate(), Ok(()));
-    let too_small = TransportConfig { inbound_bytes_max: BODY_BYTES, ..limits() };
-    assert!(too_small.validate().is_err_and(|why| why.contains("inbound_bytes_max")));
+    let too_small = TransportConfig { max_inbound_bytes: BODY_BYTES, ..limits() };
+    assert!(too_small.validate().is_err_and(|why| why.contains("max_inbound_bytes")));
     let (mut one, mut two) = (Node::new(identity(1), limits()), Node::new(identity(2), limits()));
     let link = one.link(2, two.listen().await.local_addr().to_string());
     one.up().await;
@@ -286,7 +286,7 @@ async fn silent_callers_do_not_keep_a_peer_out() {
     }
     let (_stream, answer) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     assert!(matches!(answer, Answer::Welcome(_)), "{answer:?}");
-    // Of the 200 silent connections, at most the newest 64 (`handshakes_max`) stay open.
+    // Of the 200 silent connections, at most the newest 64 (`max_handshakes`) stay open.
     until(|| (listener.status().handshakes_failed >= 136).then_some(())).await;
     two.stopped().await;
 }
@@ -294,7 +294,7 @@ async fn silent_callers_do_not_keep_a_peer_out() {
 /// Non-members (in this test the ids from 6 on) cannot displace the connections of members, even if they use many ids.
 #[tokio::test]
 async fn strangers_have_few_connections_and_take_none_from_members() {
-    let two = Node::new(identity(2), TransportConfig { strangers_max: 2, ..config() });
+    let two = Node::new(identity(2), TransportConfig { max_strangers: 2, ..config() });
     let listener = two.listen().await;
     let mut open = Vec::new();
     for number in [1, 6, 7, 8, 9] {
@@ -310,7 +310,7 @@ async fn strangers_have_few_connections_and_take_none_from_members() {
 /// different ids could use unbounded memory (Q09).
 #[tokio::test]
 async fn all_connections_together_are_bounded() {
-    let two = Node::new(identity(2), TransportConfig { connections_max: 2, ..config() });
+    let two = Node::new(identity(2), TransportConfig { max_connections: 2, ..config() });
     let listener = two.listen().await;
     let mut open = Vec::new();
     for number in [1, 3, 4, 5] {

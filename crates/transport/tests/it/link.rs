@@ -151,7 +151,7 @@ async fn a_link_comes_back_when_its_peer_does() {
 /// Checks a link to a peer that does not read: the send queue fills up to its limit, and `try_send` returns `Full`. When the connection is lost, the
 /// queue is emptied.
 async fn check_overflow(config: TransportConfig, body_len: usize) {
-    let (len_max, bytes_max) = (config.peer_queue_len_max, config.peer_queue_bytes_max);
+    let (max_len, max_bytes) = (config.max_peer_queue_len, config.max_peer_queue_bytes);
     let mut one = Node::new(identity(1), config);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
@@ -162,7 +162,7 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
     while link.try_send(frame(1, vec![0; body_len])) != Err(SendError::Full) {
         accepted += 1;
         let status = link.status();
-        assert!(status.queue_len <= len_max && status.queue_bytes <= bytes_max, "{status:?}");
+        assert!(status.queue_len <= max_len && status.queue_bytes <= max_bytes, "{status:?}");
         tokio::task::yield_now().await;
     }
     assert_eq!(link.status().frames_dropped, 1);
@@ -180,15 +180,15 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
 
 #[tokio::test]
 async fn a_full_queue_says_so_by_count_and_by_bytes() {
-    check_overflow(TransportConfig { peer_queue_len_max: 20, ..config() }, 100_000).await;
-    let frame_body_bytes_max = 100_000;
-    let by_bytes = TransportConfig { frame_body_bytes_max, peer_queue_bytes_max: 250_000, ..config() };
+    check_overflow(TransportConfig { max_peer_queue_len: 20, ..config() }, 100_000).await;
+    let max_frame_body_bytes = 100_000;
+    let by_bytes = TransportConfig { max_frame_body_bytes, max_peer_queue_bytes: 250_000, ..config() };
     check_overflow(by_bytes, 100_000).await;
 }
 
 #[tokio::test]
 async fn a_frame_above_the_limit_is_refused_before_it_is_sent() {
-    let mut one = Node::new(identity(1), TransportConfig { frame_body_bytes_max: 100, ..config() });
+    let mut one = Node::new(identity(1), TransportConfig { max_frame_body_bytes: 100, ..config() });
     let two = Node::new(identity(2), config());
     let link = one.link(2, two.listen().await.local_addr().to_string());
     one.up().await;

@@ -11,7 +11,7 @@ use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
     Answer, Endpoint, Frame, Hello, Identity, Inbound, Lane, Link, LinkEvent, LinkStatus, Listener,
-    ListenerHandle, PeerFault, SharedBootstrap, Shown, TransportConfig, WIRE_VERSION_MAX, WIRE_VERSION_MIN,
+    ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerFault, SharedBootstrap, Shown, TransportConfig,
     Welcome,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -42,7 +42,7 @@ pub(crate) fn identity(number: u64) -> Identity {
 
 /// A configuration with short reconnect pauses, so that the tests are quick.
 pub(crate) fn config() -> TransportConfig {
-    TransportConfig { backoff_first_ms: 1, backoff_max_ms: 5, ..TransportConfig::default() }
+    TransportConfig { backoff_first_ms: 1, max_backoff_ms: 5, ..TransportConfig::default() }
 }
 
 /// The `StartId` that all test nodes send in their handshakes.
@@ -236,8 +236,8 @@ pub(crate) fn bytes_of(frames: &[Frame]) -> BytesMut {
 /// The handshake message with which `from` calls the node `to`.
 pub(crate) fn hello(from: Identity, to: u64) -> Hello {
     Hello {
-        version_min: WIRE_VERSION_MIN,
-        version_max: WIRE_VERSION_MAX,
+        min_version: MIN_WIRE_VERSION,
+        max_version: MAX_WIRE_VERSION,
         from,
         start: START,
         behind: false,
@@ -280,7 +280,7 @@ pub(crate) async fn answer(listener: &TcpListener, who: Identity) -> TcpStream {
         );
     }
     let shown = Shown { incarnation: who.incarnation, start: START, behind: false };
-    let welcome = Welcome { version: WIRE_VERSION_MAX, node: who.node, shown };
+    let welcome = Welcome { version: MAX_WIRE_VERSION, node: who.node, shown };
     stream.write_all(&Answer::Welcome(welcome).encode()).await.expect("the caller reads");
     stream
 }

@@ -11,14 +11,14 @@ use crate::support::{Node, config, failed_with, frame, identity};
 
 /// Creates nodes 1, 2 and 3 with TLS. Node 3 deliberately gets a wrong certificate, issued for node 2.
 fn nodes() -> [Node; 3] {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let authority = Authority::create(dir.path(), "orders").expect("an authority");
     [(1, 1), (2, 2), (3, 2)].map(|(id, certified)| {
-        let folder = dir.path().join(id.to_string());
+        let directory = dir.path().join(id.to_string());
         let valid = from_now(Duration::from_secs(3_600));
-        authority.issue(&Holder::Node(certified), &[], valid, &folder).expect("a certificate");
+        authority.issue(&Holder::Node(certified), &[], valid, &directory).expect("a certificate");
         let mut node = Node::new(identity(id), config());
-        let tls = Some(Tls::open(&folder).expect("a valid folder"));
+        let tls = Some(Tls::open(&directory).expect("a valid directory"));
         node.endpoint = Arc::new(Endpoint { tls, ..(*node.endpoint).clone() });
         node
     })

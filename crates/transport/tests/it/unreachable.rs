@@ -64,7 +64,7 @@ async fn resets_are_not_reported_even_if_one_hits_a_handshake() {
 #[tokio::test]
 async fn a_link_that_was_never_up_reports_nothing_and_can_be_woken_from_its_backoff() {
     let days_ms = 1_000 * 24 * 3_600_000;
-    let config = TransportConfig { backoff_first_ms: days_ms, backoff_max_ms: days_ms, ..config() };
+    let config = TransportConfig { backoff_first_ms: days_ms, max_backoff_ms: days_ms, ..config() };
     let mut one = Node::new(identity(1), config);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());

@@ -1,4 +1,4 @@
-//! A backup is the file of a snapshot outside of a data folder. Every damage of it is found.
+//! A backup is the file of a snapshot outside of a data directory. Every damage of it is found.
 
 use quorate_raft::level::Level;
 use quorate_raft::types::EntryId;
@@ -7,7 +7,7 @@ use quorate_sim::rng::Rng;
 use quorate_wal::{LogError, SnapshotFile, SnapshotOptions, found_from_backup, owner_of};
 
 use crate::founding::{NEW, founding_after, start};
-use crate::kit::{PIECE_BYTES, snapshot_options, state, take};
+use crate::kit::{CHUNK_BYTES, snapshot_options, state, take};
 
 const LAST: EntryId = EntryId::new(3, 30);
 const LEN: usize = 3_000;
@@ -42,12 +42,12 @@ fn each_flipped_byte_is_found_and_named_with_the_offset_of_its_part() {
     let whole = backup();
     let file = open(&whole).unwrap();
     file.check().unwrap();
-    assert_eq!((file.meta().last, file.pieces()), (LAST, 6));
+    assert_eq!((file.meta().last, file.chunks()), (LAST, 6));
     let header = whole.len() - LEN - 5 * 8;
     for at in 0..whole.len() {
         let mut bytes = whole.clone();
         bytes[at] ^= 1 << (at % 8);
-        let part = if at < header { 0 } else { at - (at - header) % (PIECE_BYTES + 8) };
+        let part = if at < header { 0 } else { at - (at - header) % (CHUNK_BYTES + 8) };
         assert_eq!(damage(&bytes).0, part, "byte {at}");
     }
 }

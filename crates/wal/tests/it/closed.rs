@@ -69,7 +69,7 @@ fn an_older_copy_of_the_last_segment_is_missed_after_an_orderly_stop() {
     let (before, disk) = stopped_twice();
     put_back(&disk, &before, LAST_SEGMENT);
     check_refused(&disk, "but CLOSED says that this was durable");
-    // An older copy of the whole data folder is consistent, so the log opens. Only the peers can detect such a copy.
+    // An older copy of the whole data directory is consistent, so the log opens. Only the peers can detect such a copy.
     let (_, stored) = open(&before, SEGMENT_BYTES).unwrap();
     assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 13), vote(12, 1)));
 }
@@ -123,7 +123,7 @@ fn an_older_copy_of_peers_is_missed_and_a_missing_one_too() {
 }
 
 /// A node raises its start number at a restart if any peer has seen the old number. This test connects to the same peer after each restart. Peers use
-/// the number to detect that a node runs on an older copy of its data folder.
+/// the number to detect that a node runs on an older copy of its data directory.
 #[test]
 fn each_start_that_a_peer_has_seen_gives_the_next_start_a_higher_number() {
     let disk = SimDisk::new(Rng::new(1));

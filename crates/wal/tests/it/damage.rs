@@ -229,7 +229,7 @@ fn a_log_that_is_gone_is_not_made_anew_once_peers_were_met() {
     }
 }
 
-/// A data folder that lost its identity must not get a new one, because its peers know the old one.
+/// A data directory that lost its identity must not get a new one, because its peers know the old one.
 #[test]
 fn a_log_without_the_identity_of_its_store_is_refused_and_nothing_changes() {
     let (disk, _) = sound();

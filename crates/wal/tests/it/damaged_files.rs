@@ -18,11 +18,11 @@ use crate::oracle::{INCARNATION, Outcome, Truth};
 use crate::snapshot_crash::{Model, state_len};
 use crate::unsynced::Unsynced;
 
-/// The files of a folder.
+/// The files of a directory.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// A folder of a stopped node.
-struct Folder {
+/// A directory of a stopped node.
+struct Directory {
     files: Files,
     /// Earlier contents of files, including deleted ones.
     older: Vec<(String, Vec<u8>)>,
@@ -54,8 +54,8 @@ const DAMAGES: [Damage; 7] = [
     Damage::SwappedSectors,
 ];
 
-/// Runs a node that writes its folder, and stops it.
-fn written(seed: u64, closed: bool) -> Folder {
+/// Runs a node that writes its directory, and stops it.
+fn written(seed: u64, closed: bool) -> Directory {
     let Place { root, disk, _dir } = Place::new();
     let mut rng = Rng::stream(seed, "files");
     let data = DataDir::open(disk.clone()).unwrap();
@@ -97,7 +97,7 @@ fn written(seed: u64, closed: bool) -> Folder {
     let files = read(&root);
     older.retain(|(name, bytes)| files.get(name) != Some(bytes));
     older.dedup();
-    Folder { files, older, truth, earlier, closed }
+    Directory { files, older, truth, earlier, closed }
 }
 
 fn truth(model: &Model, peers: &BTreeMap<u64, u128>) -> Truth {
@@ -105,15 +105,15 @@ fn truth(model: &Model, peers: &BTreeMap<u64, u128>) -> Truth {
     Truth { hard_state: state.hard_state, entries: state.entries, peers: peers.clone(), state_len }
 }
 
-/// All files of a folder except the lock.
+/// All files of a directory except the lock.
 fn read(root: &Path) -> Files {
     let mut files = Files::new();
-    for folder in ["", "wal", "snapshot"] {
-        for entry in std::fs::read_dir(root.join(folder)).unwrap() {
+    for directory in ["", "wal", "snapshot"] {
+        for entry in std::fs::read_dir(root.join(directory)).unwrap() {
             let entry = entry.unwrap();
             let name = entry.file_name().into_string().unwrap();
             if entry.file_type().unwrap().is_file() && name != "LOCK" {
-                let name = if folder.is_empty() { name } else { format!("{folder}/{name}") };
+                let name = if directory.is_empty() { name } else { format!("{directory}/{name}") };
                 files.insert(name, std::fs::read(entry.path()).unwrap());
             }
         }
@@ -121,7 +121,7 @@ fn read(root: &Path) -> Files {
     files
 }
 
-/// A temporary data folder. Each test case fills it with a new set of damaged log files.
+/// A temporary data directory. Each test case fills it with a new set of damaged log files.
 struct Place {
     root: PathBuf,
     disk: Unsynced,
@@ -136,11 +136,11 @@ impl Place {
         Place { root, disk, _dir: dir }
     }
 
-    /// Deletes everything in the test's data folder, and then writes `files` into the folder.
+    /// Deletes everything in the test's data directory, and then writes `files` into the directory.
     fn write(&self, files: &Files) -> &Unsynced {
         std::fs::remove_dir_all(&self.root).unwrap();
-        for folder in ["wal", "snapshot"] {
-            std::fs::create_dir_all(self.root.join(folder)).unwrap();
+        for directory in ["wal", "snapshot"] {
+            std::fs::create_dir_all(self.root.join(directory)).unwrap();
         }
         for (name, bytes) in files {
             std::fs::write(self.root.join(name), bytes).unwrap();
@@ -220,39 +220,43 @@ impl Table {
     }
 }
 
-/// In each run, applies `damages` random faults to a copy of a folder and starts a node on it. Panics at the first
+/// In each run, applies `damages` random faults to a copy of a directory and starts a node on it. Panics at the first
 /// silent loss or unsafe start.
-fn run(folders: &[Folder], runs: u64, damages: usize, seed: u64) -> Table {
+fn run(directories: &[Directory], runs: u64, damages: usize, seed: u64) -> Table {
     let (mut table, place) = (Table::default(), Place::new());
     let times = std::env::var("QUORATE_DAMAGES").ok().and_then(|times| times.parse().ok()).unwrap_or(1);
     let (mut done, mut tried, runs) = (0, 0, runs * times);
     while done < runs {
         tried += 1;
         let mut rng = Rng::stream(seed * 1_000_000 + tried, "damage");
-        let folder = &folders[usize::try_from(tried).unwrap() % folders.len()];
-        let mut files = folder.files.clone();
+        let directory = &directories[usize::try_from(tried).unwrap() % directories.len()];
+        let mut files = directory.files.clone();
         let ways: Vec<Damage> =
             (0..damages).map(|_| DAMAGES[usize::try_from(rng.below(7)).unwrap()]).collect();
-        if !ways.iter().all(|way| damage(&mut files, &folder.older, *way, &mut rng)) {
+        if !ways.iter().all(|way| damage(&mut files, &directory.older, *way, &mut rng)) {
             continue;
         }
         done += 1;
         let way = if damages == 1 { format!("{:?}", ways[0]) } else { "two of them".to_owned() };
-        let outcome = match folder.truth.check(place.write(&files), SEGMENT_BYTES) {
+        let outcome = match directory.truth.check(place.write(&files), SEGMENT_BYTES) {
             Ok(outcome) => format!("{outcome:?}"),
             Err(what) => {
                 let lies = [Damage::ZeroedSector, Damage::OlderCopy, Damage::SwappedSectors];
-                let may_lie = !folder.closed && lies.contains(&ways[0]);
+                let may_lie = !directory.closed && lies.contains(&ways[0]);
                 let whole = |truth: &Truth| {
                     let outcome = truth.check(place.write(&files), SEGMENT_BYTES);
                     matches!(outcome, Ok(Outcome::Whole | Outcome::Told))
                 };
                 let is_earlier = |earlier: &Truth| {
                     let peers = earlier.peers.clone();
-                    whole(earlier) || whole(&Truth { peers, ..folder.truth.clone() })
+                    whole(earlier) || whole(&Truth { peers, ..directory.truth.clone() })
                 };
-                let taken_back = may_lie && folder.earlier.iter().rev().any(is_earlier);
-                assert!(taken_back, "run {tried}, {ways:?}: {what}\n{}", difference(&folder.files, &files));
+                let taken_back = may_lie && directory.earlier.iter().rev().any(is_earlier);
+                assert!(
+                    taken_back,
+                    "run {tried}, {ways:?}: {what}\n{}",
+                    difference(&directory.files, &files)
+                );
                 "TakenBack".to_owned()
             }
         };
@@ -275,24 +279,25 @@ fn difference(sound: &Files, damaged: &Files) -> String {
         .collect()
 }
 
-fn folders(closed: bool) -> Vec<Folder> {
-    (0..FOLDERS).map(|seed| written(seed, closed)).collect()
+fn directories(closed: bool) -> Vec<Directory> {
+    (0..DIRECTORIES).map(|seed| written(seed, closed)).collect()
 }
 
 #[test]
 fn of_a_thousand_damages_to_a_stopped_node_none_loses_anything_silently() {
-    let folders = folders(true);
-    let compacted = folders.iter().filter(|folder| !folder.files.contains_key("wal/0000000000000001.seg"));
+    let directories = directories(true);
+    let compacted =
+        directories.iter().filter(|directory| !directory.files.contains_key("wal/0000000000000001.seg"));
     let received =
-        folders.iter().filter(|folder| folder.files.keys().any(|name| name.ends_with(".received")));
-    assert!(compacted.count() > 2 && received.count() > 2, "the folders are too plain");
-    let table = run(&folders, 1000, 1, 1);
+        directories.iter().filter(|directory| directory.files.keys().any(|name| name.ends_with(".received")));
+    assert!(compacted.count() > 2 && received.count() > 2, "the directories are too plain");
+    let table = run(&directories, 1000, 1, 1);
     table.print("1,000 single damages to nodes that were stopped in order");
     for outcome in ["Whole", "Told", "Listed", "Refused"] {
         assert!(table.of(outcome) > 30, "{outcome}: {}", table.of(outcome));
     }
     assert_eq!(table.of("TakenBack"), 0);
-    let two = run(&folders, 200, 2, 2);
+    let two = run(&directories, 200, 2, 2);
     two.print("200 pairs of damages");
 }
 
@@ -300,8 +305,8 @@ fn of_a_thousand_damages_to_a_stopped_node_none_loses_anything_silently() {
 /// then equal an earlier state of the node.
 #[test]
 fn after_a_crash_only_what_the_disk_took_back_at_the_very_end_is_not_found_out() {
-    let folders = folders(false);
-    let table = run(&folders, 400, 1, 3);
+    let directories = directories(false);
+    let table = run(&directories, 400, 1, 3);
     table.print("400 single damages to nodes that were killed");
     let (back, all) = (table.of("TakenBack"), table.0.values().sum::<u64>());
     assert!(back > 0 && back * 10 < all, "{back} of {all}");
@@ -340,7 +345,7 @@ fn a_log_that_cuts_forgets_or_goes_back_would_be_found_out() {
     assert!(check(&made(true, &truth.entries[1..]), &peers).contains("forgotten"), "a forgotten peer");
 }
 
-const FOLDERS: u64 = 12;
+const DIRECTORIES: u64 = 12;
 const STEPS: usize = 45;
 const SEGMENT_BYTES: u64 = 6144;
 const SECTOR: usize = 512;

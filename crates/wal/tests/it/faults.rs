@@ -140,18 +140,18 @@ fn more_terms_than_a_footer_names_and_a_batch_larger_than_a_segment_are_kept() {
     assert_eq!(read, [command(100, 101, 100_000)]);
 }
 
-/// Recovery returns only as many of the newest entries as fit into `window_bytes_max`, but always the last entry.
+/// Recovery returns only as many of the newest entries as fit into `max_window_bytes`, but always the last entry.
 #[test]
 fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
     let disk = sim();
     let (mut log, _) = open(&disk, 64 << 10).unwrap();
     persist(&mut log, 1, None, &commands(1, 2..=50)).unwrap();
     drop(log);
-    for (window_bytes_max, first) in [(0, 50), (1, 50), (164 * 3, 48), (1 << 20, 1)] {
+    for (max_window_bytes, first) in [(0, 50), (1, 50), (164 * 3, 48), (1 << 20, 1)] {
         let mut options = crate::kit::options(64 << 10);
-        options.window_bytes_max = window_bytes_max;
+        options.max_window_bytes = max_window_bytes;
         let (log, stored) = Log::open(DataDir::open(disk.clone()).unwrap(), options).unwrap();
-        assert_eq!(stored.tail.first().unwrap().id.index, Index(first), "{window_bytes_max}");
+        assert_eq!(stored.tail.first().unwrap().id.index, Index(first), "{max_window_bytes}");
         assert_eq!((stored.last, log.last()), (EntryId::new(1, 50), EntryId::new(1, 50)));
         assert_eq!(stored.memberships.len(), 1);
     }
@@ -198,10 +198,10 @@ fn a_read_checks_what_it_serves() {
     assert!(matches!(plan.read(&disk), Err(LogError::Corrupt { file, .. }) if file == name));
 }
 
-/// If a peer loses its data folder and creates a new one, the peer has a new incarnation. This node refuses that peer with the error
+/// If a peer loses its data directory and creates a new one, the peer has a new incarnation. This node refuses that peer with the error
 /// `OtherIncarnation`. Known bug T87.
 #[test]
-fn a_folder_of_another_node_or_cluster_and_a_peer_with_another_store_are_refused() {
+fn a_directory_of_another_node_or_cluster_and_a_peer_with_another_store_are_refused() {
     let disk = sim();
     let dir = DataDir::open(disk.clone()).unwrap();
     assert!(matches!(DataDir::open(disk.clone()), Err(LogError::InUse)));
@@ -233,7 +233,7 @@ fn peers_are_remembered_up_to_a_bound() {
     let dir = DataDir::open(disk).unwrap();
     let wanted = Wanted { cluster: CLUSTER, node: NodeId::new(1) };
     let (mut identity, _) = Identity::open_or_create(&dir, wanted, 5).unwrap();
-    let max = quorate_wal::identity::PEERS_LEN_MAX as u64;
+    let max = quorate_wal::identity::MAX_PEERS_LEN as u64;
     for node in 1..=max {
         identity.remember(NodeId::new(node), u128::from(node), START).unwrap();
     }

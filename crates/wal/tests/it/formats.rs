@@ -1,4 +1,4 @@
-//! Golden tests for the exact bytes of a data folder in format version 0. The golden files of each release are kept and must stay
+//! Golden tests for the exact bytes of a data directory in format version 0. The golden files of each release are kept and must stay
 //! readable. `QUORATE_GOLDEN=update` regenerates the files; use it only for an intended change of the format.
 
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ fn golden(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/it/formats/v0").join(name)
 }
 
-/// Writes the sample data folder that is compared with the golden files.
+/// Writes the sample data directory that is compared with the golden files.
 fn written() -> SimDisk {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();
@@ -56,7 +56,7 @@ fn stored_on(disk: &SimDisk) -> Stored {
 }
 
 #[test]
-fn a_folder_of_format_0_opens_and_is_written_the_same() {
+fn a_directory_of_format_0_opens_and_is_written_the_same() {
     let disk = written();
     if std::env::var("QUORATE_GOLDEN").is_ok_and(|value| value == "update") {
         for name in FILES {

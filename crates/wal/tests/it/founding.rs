@@ -1,5 +1,5 @@
-//! Tests the recovery from a lost quorum, which copies the log from an old data folder into the folder of a new cluster. A crash at any point leaves
-//! the old folder unchanged. A node can start on the new folder only if the copy is complete. Known bug T22.
+//! Tests the recovery from a lost quorum, which copies the log from an old data directory into the directory of a new cluster. A crash at any point leaves
+//! the old directory unchanged. A node can start on the new directory only if the copy is complete. Known bug T22.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use quorate_wal::{
     Wanted, found, owner_of,
 };
 
-use crate::kit::{CLUSTER, PIECE_BYTES, commands, open, persist, snapshot_options, state, take, vote};
+use crate::kit::{CHUNK_BYTES, CLUSTER, commands, open, persist, snapshot_options, state, take, vote};
 
 pub(crate) const NEW: ClusterId = ClusterId(*b"the cluster then");
 const OLD: Wanted = Wanted { cluster: CLUSTER, node: NodeId::new(2) };
 const FOUNDER: Wanted = Wanted { cluster: NEW, node: NodeId::new(2) };
 
-/// Creates the data folder of node 2, with 60 entries in three terms and a torn tail. If `snapshot` is true, a snapshot covers
+/// Creates the data directory of node 2, with 60 entries in three terms and a torn tail. If `snapshot` is true, a snapshot covers
 /// the first 30 entries and the log is compacted.
 fn survivor(snapshot: bool) -> SimDisk {
     let disk = SimDisk::new(Rng::new(7));
@@ -67,15 +67,15 @@ pub(crate) fn founding_after(last: EntryId) -> Founding {
             payload: Payload::Membership(Arc::new(members)),
         },
         segment_bytes: 4096,
-        piece_bytes: PIECE_BYTES,
+        chunk_bytes: CHUNK_BYTES,
     }
 }
 
-/// Opens the data folder that the recovery created for the new cluster. A starting node opens its folder in the same way.
+/// Opens the data directory that the recovery created for the new cluster. A starting node opens its directory in the same way.
 pub(crate) fn start(disk: &SimDisk) -> Result<Stored, LogError> {
     let dir = DataDir::open(disk.clone())?;
     let (identity, _) = Identity::open_or_create(&dir, FOUNDER, 1)?;
-    assert_eq!(identity.incarnation(), 99, "only the folder that was made is one of this node");
+    assert_eq!(identity.incarnation(), 99, "only the directory that was made is one of this node");
     let options = LogOptions { segment_bytes: 4096, ..LogOptions::new(NEW, None) };
     Ok(Log::open(dir, options)?.1)
 }
@@ -106,7 +106,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
         let held = entries(&source);
         drop(source);
         let after: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
-        assert_eq!(before, after, "the old folder is as it was");
+        assert_eq!(before, after, "the old directory is as it was");
 
         new.crash_losing_all();
         let found = start(&new).unwrap();
@@ -140,7 +140,7 @@ fn the_new_log_holds_all_that_the_old_one_held_and_then_its_new_members() {
 }
 
 #[test]
-fn a_crash_at_any_point_leaves_a_whole_new_folder_or_one_on_which_no_node_starts() {
+fn a_crash_at_any_point_leaves_a_whole_new_directory_or_one_on_which_no_node_starts() {
     for snapshot in [false, true] {
         let old = survivor(snapshot);
         let (source, stored) = look(&old).unwrap();
@@ -209,7 +209,7 @@ fn damage_of_the_survivor_is_found_while_it_is_copied() {
 }
 
 #[test]
-fn no_node_starts_on_a_folder_that_was_given_up() {
+fn no_node_starts_on_a_directory_that_was_given_up() {
     let disk = survivor(false);
     let mark = GivenUp { cluster: NEW, founder: FOUNDER.node, token: "recovered-1".to_owned() };
     assert_eq!(GivenUp::read(&disk).unwrap(), None);

@@ -122,8 +122,8 @@ impl<M> Workload<M> {
 }
 
 /// The settings of the tests' snapshots.
-pub(crate) fn snapshot_options(piece_bytes: usize) -> SnapshotOptions {
-    SnapshotOptions { cluster: CLUSTER, group: GroupId(0), piece_bytes, level_max: Level::FIRST }
+pub(crate) fn snapshot_options(chunk_bytes: usize) -> SnapshotOptions {
+    SnapshotOptions { cluster: CLUSTER, group: GroupId(0), chunk_bytes, max_level: Level::FIRST }
 }
 
 /// The metadata of a snapshot that ends with this entry.
@@ -149,7 +149,7 @@ pub(crate) fn state(last: EntryId, len: usize) -> Vec<u8> {
 
 /// Takes a snapshot that ends with this entry.
 pub(crate) fn take<D: Disk + Clone>(disk: &D, last: EntryId, len: usize) -> Result<SnapshotName, LogError> {
-    let mut writer = SnapshotWriter::begin(disk.clone(), snapshot_options(PIECE_BYTES), covers(last))?;
+    let mut writer = SnapshotWriter::begin(disk.clone(), snapshot_options(CHUNK_BYTES), covers(last))?;
     let written = writer.write_all(&state(last, len));
     written.map_err(|source| LogError::Io { action: "cannot write", file: "snapshot".to_owned(), source })?;
     writer.finish()
@@ -169,25 +169,25 @@ pub(crate) fn receive<D: Disk + Clone>(
     last: EntryId,
     len: usize,
 ) -> Result<SnapshotMeta, LogError> {
-    let pieces = pieces_of(last, len);
-    let mut incoming = Incoming::begin(disk, snapshot_options(1), &pieces[0])?;
-    while incoming.next() < incoming.pieces() {
+    let chunks = chunks_of(last, len);
+    let mut incoming = Incoming::begin(disk, snapshot_options(1), &chunks[0])?;
+    while incoming.next() < incoming.chunks() {
         let number = incoming.next();
-        assert!(incoming.take(number, &pieces[usize::try_from(number).unwrap()])?);
+        assert!(incoming.take(number, &chunks[usize::try_from(number).unwrap()])?);
     }
     incoming.finish()
 }
 
-/// The pieces of a snapshot, as a peer sends them.
-pub(crate) fn pieces_of(last: EntryId, len: usize) -> Vec<Bytes> {
+/// The chunks of a snapshot, as a peer sends them.
+pub(crate) fn chunks_of(last: EntryId, len: usize) -> Vec<Bytes> {
     let disk = SimDisk::new(Rng::new(1));
     take(&disk, last, len).unwrap();
     let file = SnapshotFile::open(&disk, &snapshot_options(1), last).unwrap().unwrap();
-    (0..file.pieces()).map(|number| file.piece(number).unwrap().unwrap()).collect()
+    (0..file.chunks()).map(|number| file.chunk(number).unwrap().unwrap()).collect()
 }
 
-/// The tests split a snapshot into pieces of this many bytes.
-pub(crate) const PIECE_BYTES: usize = 700;
+/// The tests split a snapshot into chunks of this many bytes.
+pub(crate) const CHUNK_BYTES: usize = 700;
 
 /// The `StartId` of peers in tests that do not depend on its value.
 pub(crate) const START: StartId = StartId { number: 1, value: 1 };

@@ -230,5 +230,5 @@ impl Truth {
     }
 }
 
-/// The incarnation (id of a data folder) that the tests with damaged files use.
+/// The incarnation (id of a data directory) that the tests with damaged files use.
 pub(crate) const INCARNATION: u128 = 77;

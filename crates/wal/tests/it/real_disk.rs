@@ -38,7 +38,7 @@ fn a_file_in_the_place_of_the_data_directory_is_called_a_file() {
 }
 
 #[test]
-fn a_folder_belongs_to_one_process_at_a_time_and_to_its_owner_only() {
+fn a_directory_belongs_to_one_process_at_a_time_and_to_its_owner_only() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a/b");
     let disk = RealDisk::open(&path).unwrap();

@@ -401,7 +401,7 @@ fn an_older_snapshot_that_meets_the_log_is_used_instead_of_a_damaged_one() {
     let (log, stored) = open_damaged(&disk, 4096).unwrap();
     assert_eq!((stored.snapshot, stored.snapshot_lost), (Some(covers(EntryId::new(1, 30))), None));
     assert_eq!(stored.base, base);
-    assert!(log.notes()[0].contains("piece"), "{:?}", log.notes());
+    assert!(log.notes()[0].contains("chunk"), "{:?}", log.notes());
     // A log that was never compacted needs no snapshot.
     let (disk, truth) = sound(false);
     take(&disk, EntryId::new(2, 8), 400).unwrap();

@@ -1,4 +1,4 @@
-//! Snapshot files: a snapshot is read in pieces and as a stream; pieces from a peer are checked, resumed and never
+//! Snapshot files: a snapshot is read in chunks and as a stream; chunks from a peer are checked, resumed and never
 //! mixed; and a snapshot that does not fit the log is reported (D16 to D18 of docs/log-format.md).
 
 use std::io::Read;
@@ -10,7 +10,7 @@ use quorate_sim::rng::Rng;
 use quorate_wal::{Content, Incoming, Log, LogError, SnapshotFile, incoming};
 
 use crate::kit::{
-    PIECE_BYTES, command, commands, covers, newest, open, persist, pieces_of, receive, snapshot_options,
+    CHUNK_BYTES, chunks_of, command, commands, covers, newest, open, persist, receive, snapshot_options,
     state, take, vote,
 };
 
@@ -44,20 +44,20 @@ fn check_damage(result: Result<Stored, LogError>, words: &str) {
 }
 
 #[test]
-fn a_state_of_any_length_is_read_as_it_was_written_and_no_piece_exceeds_its_length() {
-    for len in [0, 1, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, 5 * PIECE_BYTES, 5 * PIECE_BYTES + 3] {
+fn a_state_of_any_length_is_read_as_it_was_written_and_no_chunk_exceeds_its_length() {
+    for len in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 5 * CHUNK_BYTES, 5 * CHUNK_BYTES + 3] {
         let disk = sim();
         drop(open(&disk, SEGMENT_BYTES).unwrap());
         let name = take(&disk, LAST, len).unwrap();
         assert_eq!(newest(&disk), Some((LAST, state(LAST, len))));
         let file = SnapshotFile::open(&disk, &snapshot_options(1), LAST).unwrap().unwrap();
-        assert_eq!((file.name(), file.pieces()), (name, 1 + len.div_ceil(PIECE_BYTES) as u64));
-        assert!(file.meta() == &covers(LAST) && file.piece(file.pieces()).unwrap().is_none());
+        assert_eq!((file.name(), file.chunks()), (name, 1 + len.div_ceil(CHUNK_BYTES) as u64));
+        assert!(file.meta() == &covers(LAST) && file.chunk(file.chunks()).unwrap().is_none());
         let mut bytes = 0;
-        for number in 0..file.pieces() {
-            let piece = file.piece(number).unwrap().unwrap();
-            assert!(number == 0 || piece.len() <= PIECE_BYTES + 8);
-            bytes += piece.len() as u64;
+        for number in 0..file.chunks() {
+            let chunk = file.chunk(number).unwrap().unwrap();
+            assert!(number == 0 || chunk.len() <= CHUNK_BYTES + 8);
+            bytes += chunk.len() as u64;
         }
         assert_eq!(bytes, name.bytes);
         assert!(SnapshotFile::open(&disk, &snapshot_options(1), EntryId::new(2, 9)).unwrap().is_none());
@@ -86,43 +86,43 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
     check_damage(reopened(&disk), "contradicts its header or its name");
 }
 
-/// A node receives a snapshot in pieces. It ignores a piece that is out of order, repeated, damaged or part of another snapshot. After a restart, the
-/// node needs only the missing pieces. Known bugs R54 and R56.
+/// A node receives a snapshot in chunks. It ignores a chunk that is out of order, repeated, damaged or part of another snapshot. After a restart, the
+/// node needs only the missing chunks. Known bugs R54 and R56.
 #[test]
-fn a_snapshot_arrives_in_pieces_that_are_checked_and_resumed_and_never_mixed() {
+fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     let disk = sim();
     drop(open(&disk, SEGMENT_BYTES).unwrap());
     let (last, other) = (EntryId::new(2, 40), EntryId::new(2, 44));
-    let (pieces, others) = (pieces_of(last, 5000), pieces_of(other, 5000));
+    let (chunks, others) = (chunks_of(last, 5000), chunks_of(other, 5000));
     let options = snapshot_options(1);
-    let mut arriving = Incoming::begin(&disk, options, &pieces[0]).unwrap();
-    assert!(arriving.take(1, &pieces[1]).unwrap());
-    assert!(!arriving.take(1, &pieces[1]).unwrap(), "doubled");
-    assert!(!arriving.take(3, &pieces[3]).unwrap(), "too early");
+    let mut arriving = Incoming::begin(&disk, options, &chunks[0]).unwrap();
+    assert!(arriving.take(1, &chunks[1]).unwrap());
+    assert!(!arriving.take(1, &chunks[1]).unwrap(), "doubled");
+    assert!(!arriving.take(3, &chunks[3]).unwrap(), "too early");
     assert!(!arriving.take(2, &others[2]).unwrap(), "of another snapshot");
-    assert!(!arriving.take(2, &pieces[3]).unwrap(), "of another place");
-    let mut damaged = pieces[2].to_vec();
+    assert!(!arriving.take(2, &chunks[3]).unwrap(), "of another place");
+    let mut damaged = chunks[2].to_vec();
     damaged[20] ^= 1;
     assert!(!arriving.take(2, &damaged.into()).unwrap(), "damaged");
-    assert!(arriving.take(2, &pieces[2]).unwrap() && arriving.next() == 3);
+    assert!(arriving.take(2, &chunks[2]).unwrap() && arriving.next() == 3);
     drop(arriving);
 
-    let mut resumed = Incoming::begin(&disk, options, &pieces[0]).unwrap();
+    let mut resumed = Incoming::begin(&disk, options, &chunks[0]).unwrap();
     assert_eq!((resumed.next(), resumed.name().last), (3, last), "what was there is kept");
-    for number in 3..resumed.pieces() {
-        assert!(resumed.take(number, &pieces[usize::try_from(number).unwrap()]).unwrap());
+    for number in 3..resumed.chunks() {
+        assert!(resumed.take(number, &chunks[usize::try_from(number).unwrap()]).unwrap());
     }
     assert_eq!(resumed.finish().unwrap(), covers(last));
 
     let fresh = Incoming::begin(&disk, options, &others[0]).unwrap();
-    assert_eq!(fresh.next(), 1, "another snapshot starts with its first piece");
+    assert_eq!(fresh.next(), 1, "another snapshot starts with its first chunk");
     drop(fresh);
-    let again = Incoming::begin(&disk, options, &pieces[0]).unwrap();
+    let again = Incoming::begin(&disk, options, &chunks[0]).unwrap();
     assert_eq!(again.next(), 1, "and so does the first one after it");
     drop(again);
     incoming::remove(&disk).unwrap();
     incoming::remove(&disk).unwrap();
-    let mut header = pieces[0].to_vec();
+    let mut header = chunks[0].to_vec();
     header[50] ^= 1;
     assert!(matches!(Incoming::begin(&disk, options, &header.into()), Err(LogError::Corrupt { .. })));
 }
@@ -133,7 +133,7 @@ fn a_snapshot_arrives_in_pieces_that_are_checked_and_resumed_and_never_mixed() {
 fn a_header_that_no_start_could_read_is_refused_when_it_arrives() {
     let disk = sim();
     drop(open(&disk, SEGMENT_BYTES).unwrap());
-    let mut header = pieces_of(EntryId::new(2, 40), 5000)[0].to_vec();
+    let mut header = chunks_of(EntryId::new(2, 40), 5000)[0].to_vec();
     let len: u32 = 128 << 10;
     header.resize(len as usize - 4, 0);
     header[32..36].copy_from_slice(&len.to_le_bytes());

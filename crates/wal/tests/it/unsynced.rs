@@ -7,7 +7,7 @@ use std::io;
 use quorate_wal::RealDisk;
 use quorate_wal::disk::Disk;
 
-/// A real folder on which a sync does nothing.
+/// A real directory on which a sync does nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Unsynced(pub(crate) RealDisk);
 

@@ -1,4 +1,4 @@
-//! Tests the counter example end to end, with three processes that each have their own data folder.
+//! Tests the counter example end to end, with three processes that each have their own data directory.
 
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
@@ -30,7 +30,7 @@ fn the_example_has_at_most_forty_lines_and_stands_in_the_readme() {
 
 #[test]
 fn three_counters_agree() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     // No outgoing connection uses 127.77.0.1 as its source address, so the ports chosen here stay free until the nodes start. On systems without that
     // address, use localhost.
     let own = Ipv4Addr::new(127, 77, 0, 1);

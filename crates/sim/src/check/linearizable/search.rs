@@ -45,8 +45,8 @@ pub struct Effort {
     pub objects: u64,
 }
 
-/// Checks whether a history is linearizable. `steps_max` is the step limit for each object; if one object reaches it, the others are still checked.
-pub fn judge(history: &History, steps_max: u64) -> (Verdict, Effort) {
+/// Checks whether a history is linearizable. `max_steps` is the step limit for each object; if one object reaches it, the others are still checked.
+pub fn judge(history: &History, max_steps: u64) -> (Verdict, Effort) {
     let mut objects: BTreeMap<Object, Vec<&Operation>> = BTreeMap::new();
     for operation in history.operations() {
         // Skip refused operations, which must have no effect. If one had an effect, no order explains the answers of the other operations.
@@ -57,7 +57,7 @@ pub fn judge(history: &History, steps_max: u64) -> (Verdict, Effort) {
     let mut effort = Effort::default();
     let mut undecided = None;
     for (object, operations) in objects {
-        let mut search = Search::new(object, &operations, steps_max);
+        let mut search = Search::new(object, &operations, max_steps);
         let verdict = search.run();
         effort.steps += search.steps;
         effort.objects += 1;
@@ -76,8 +76,8 @@ pub fn judge(history: &History, steps_max: u64) -> (Verdict, Effort) {
 ///
 /// # Errors
 /// When the history is not linearizable.
-pub fn check(history: &History, steps_max: u64) -> Result<bool, Violation> {
-    match judge(history, steps_max).0 {
+pub fn check(history: &History, max_steps: u64) -> Result<bool, Violation> {
+    match judge(history, max_steps).0 {
         Verdict::Linearizable => Ok(true),
         Verdict::Undecided { .. } => Ok(false),
         Verdict::Broken { object, blocked, explained } => Err(Violation::safety(
@@ -106,7 +106,7 @@ struct Search<'a> {
     placed: Vec<u64>,
     tried: BTreeSet<(State, Box<[u64]>)>,
     steps: u64,
-    steps_max: u64,
+    max_steps: u64,
 }
 
 /// A backtracking frame of the linearizability search: an operation that was linearized, and the state before that operation.
@@ -116,7 +116,7 @@ struct Frame {
 }
 
 impl<'a> Search<'a> {
-    fn new(object: Object, all: &[&'a Operation], steps_max: u64) -> Search<'a> {
+    fn new(object: Object, all: &[&'a Operation], max_steps: u64) -> Search<'a> {
         let (mut operations, unknown): (Vec<&Operation>, Vec<&Operation>) =
             all.iter().partition(|operation| operation.answered.is_some());
         let answered_len = operations.len();
@@ -144,7 +144,7 @@ impl<'a> Search<'a> {
             operations,
             tried: BTreeSet::new(),
             steps: 0,
-            steps_max,
+            max_steps,
         }
     }
 
@@ -163,7 +163,7 @@ impl<'a> Search<'a> {
             if answered_placed == self.answered_len {
                 return Verdict::Linearizable;
             }
-            if self.steps > self.steps_max {
+            if self.steps > self.max_steps {
                 return Verdict::Undecided { object: self.object };
             }
             if let Some((operation, next)) = self.candidate(state, next_try) {

@@ -1,4 +1,4 @@
-//! Reads the files of a TLS folder and checks certificates.
+//! Reads the files of a TLS directory and checks certificates.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
 use crate::tls::Shown;
 
-/// Why a folder of certificates cannot be used, with advice for the operator.
+/// Why a directory of certificates cannot be used, with advice for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(pub(crate) String);
@@ -58,10 +58,10 @@ pub(crate) struct Authority {
 }
 
 impl Files {
-    /// Reads `ca.crt`, `tls.crt` and `tls.key` from `folder`. A client needs only `ca.crt`.
-    pub(crate) fn read(folder: &Path) -> Result<Files, TlsError> {
-        let authority = read(&folder.join(CA_FILE))?;
-        let (certificate, key) = (folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE));
+    /// Reads `ca.crt`, `tls.crt` and `tls.key` from `directory`. A client needs only `ca.crt`.
+    pub(crate) fn read(directory: &Path) -> Result<Files, TlsError> {
+        let authority = read(&directory.join(CA_FILE))?;
+        let (certificate, key) = (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
         let has_own = certificate.exists() || key.exists();
         let own = if has_own { Some((read(&certificate)?, read(&key)?)) } else { None };
         Ok(Files { authority, own })
@@ -71,13 +71,13 @@ impl Files {
 /// Reads a small file.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let wrong = |what: String| {
-        TlsError(format!("{}: {what}; `quorate cert` makes the files of a TLS folder", path.display()))
+        TlsError(format!("{}: {what}; `quorate cert` makes the files of a TLS directory", path.display()))
     };
     let file = std::fs::File::open(path).map_err(|error| wrong(error.to_string()))?;
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| wrong(error.to_string()))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(wrong(format!("it has more than {FILE_BYTES_MAX} bytes")));
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| wrong(error.to_string()))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(wrong(format!("it has more than {MAX_FILE_BYTES} bytes")));
     }
     Ok(bytes)
 }
@@ -106,14 +106,14 @@ fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
 pub struct ClientTls(Arc<ClientConfig>);
 
 impl ClientTls {
-    /// Reads a folder. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client presents its certificate.
+    /// Reads a directory. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client presents its certificate.
     ///
     /// # Errors
     /// If a file is missing or invalid, or if no node would accept the certificate: it has no
     /// `quorate://` name, is not valid for client authentication, or uses an unsupported algorithm.
-    pub fn open(folder: &Path) -> Result<ClientTls, TlsError> {
-        let in_folder = |error: TlsError| TlsError(format!("{}: {error}", folder.display()));
-        client_config(folder).map(|config| ClientTls(Arc::new(config))).map_err(in_folder)
+    pub fn open(directory: &Path) -> Result<ClientTls, TlsError> {
+        let in_directory = |error: TlsError| TlsError(format!("{}: {error}", directory.display()));
+        client_config(directory).map(|config| ClientTls(Arc::new(config))).map_err(in_directory)
     }
 
     /// TLS settings for servers outside of the cluster: trusts the certificate authorities in the file `roots`.
@@ -158,8 +158,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-fn client_config(folder: &Path) -> Result<ClientConfig, TlsError> {
-    let files = Files::read(folder)?;
+fn client_config(directory: &Path) -> Result<ClientConfig, TlsError> {
+    let files = Files::read(directory)?;
     let authority = Authority::new(&files.authority)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&authority.provider))
         .with_safe_default_protocol_versions()
@@ -209,7 +209,7 @@ impl Loaded {
         let own_chain = certificates(chain, CERTIFICATE_FILE)?;
         if let Ok(Name { holder: holder @ Holder::Client(_), .. }) = name_in(&own_chain) {
             return Err(TlsError(format!(
-                "{CERTIFICATE_FILE} is for {holder}, and a node needs its own: give it the folder that `quorate cert node` makes"
+                "{CERTIFICATE_FILE} is for {holder}, and a node needs its own: give it the directory that `quorate cert node` makes"
             )));
         }
         let own = name_in(&own_chain).map_err(|why| unusable(&why))?;
@@ -584,4 +584,4 @@ pub(crate) const CERTIFICATE_FILE: &str = "tls.crt";
 /// The file with the private key of this node or client.
 pub(crate) const KEY_FILE: &str = "tls.key";
 /// The maximum size of a certificate or key file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -41,7 +41,7 @@ for line in sys.stdin:
     try:
         answer = {"answer": call(asked.pop("call"), asked)}
     except QuorateError as error:
-        answer = {"error": {"code": error.code, "fate": error.fate}}
+        answer = {"error": {"code": error.code, "applied": error.applied}}
     except ValueError as error:
         answer = {"error": {"exception": repr(error)}}
     print(json.dumps(answer), flush=True)

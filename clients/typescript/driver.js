@@ -37,7 +37,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     (answer) => ({ answer }),
     (error) => {
       if (!(error instanceof QuorateError)) return { error: { exception: String(error) } };
-      return { error: { code: error.code, fate: error.fate } };
+      return { error: { code: error.code, applied: error.applied } };
     },
   );
   console.log(JSON.stringify(await answered));

@@ -74,23 +74,23 @@ export interface Line {
   key?: string;
 }
 
-/** A line of `proposeAll` that has no outcome. `fate` says whether the cluster applied any attempt. */
+/** A line of `proposeAll` that has no outcome. `applied` says whether the cluster applied any attempt. */
 export interface LineError {
   outcome?: undefined;
   code: string;
   detail: string;
   hint: string;
-  fate: "not_accepted" | "unknown" | "applied";
+  applied: "no" | "unknown" | "yes";
 }
 
-/** The error that a failed call throws. `fate` says whether the cluster applied any attempt. */
+/** The error that a failed call throws. `applied` says whether the cluster applied any attempt. */
 export class QuorateError extends Error {
   code: string;
   detail: string;
   hint: string;
-  fate: "not_accepted" | "unknown" | "applied";
+  applied: "no" | "unknown" | "yes";
   /** The mistakes in a definition. */
-  faults: { line?: number; column?: number; message: string; rendered: string }[];
+  errors: { line?: number; column?: number; message: string; rendered: string }[];
 }
 
 export class Client {

@@ -6,13 +6,13 @@
 // response counts.
 
 /**
- * The error that a failed call throws. `fate` says whether the cluster applied any attempt: not_accepted, unknown or applied. If the call sent an
- * invalid machine definition, `faults` lists the mistakes.
+ * The error that a failed call throws. `applied` says whether the cluster applied any attempt: "no", "unknown" or "yes". If the call sent an
+ * invalid machine definition, `errors` lists the mistakes.
  */
 export class QuorateError extends Error {
-  constructor(code, detail, hint = "", fate = "not_accepted", faults = []) {
-    super([`${code}: ${detail}` + (hint ? ` (${hint})` : ""), ...faults.map((fault) => fault.rendered)].join("\n"));
-    Object.assign(this, { name: "QuorateError", code, detail, hint, fate, faults });
+  constructor(code, detail, hint = "", applied = "no", errors = []) {
+    super([`${code}: ${detail}` + (hint ? ` (${hint})` : ""), ...errors.map((error) => error.rendered)].join("\n"));
+    Object.assign(this, { name: "QuorateError", code, detail, hint, applied, errors });
   }
 }
 
@@ -130,7 +130,7 @@ export class Client {
     for (let after, unknown = false; ; ) {
       const left = Math.min(Math.round(until - Date.now()), 800);
       const query = search({ wait: left > 0 ? `${left}ms` : undefined, after });
-      // All requests of the call share one key, and one fate.
+      // All requests of the call share one key, and one commit status.
       const call = new Call(this.#timeoutMs, { unknown });
       const path = `/v1/machines/${quoted(machine)}/take${query}`;
       const taken = await this.#call("POST", path, body, { headers: { "Idempotency-Key": key }, call, waitMs: Math.max(left, 0) });
@@ -220,7 +220,7 @@ export class Client {
   async #sendBatch(part) {
     const call = new Call(this.#timeoutMs, { isBatch: true });
     for (let pending = part; pending.length; pending = part.filter((line) => line.pending)) {
-      // Each line keeps track of its own fate.
+      // Each line keeps track of its own commit status.
       call.unknown = false;
       const body = pending.map((line) => line.json).join("");
       const request = { method: "POST", path: "/v1/proposals", body, headers: { "Content-Type": "application/x-ndjson" } };
@@ -276,7 +276,7 @@ export class Client {
         inFlight.delete(attempt.index);
         const { failure, isFinal } = attempt.classify(call.isBatch);
         if (!isFinal) {
-          call.unknown ||= failure.fate === "unknown";
+          call.unknown ||= failure.applied === "unknown";
           this.#onFailure(call, attempt.index, failure);
           due = 0;
           continue;
@@ -341,7 +341,7 @@ class Call {
 
   /** The error of the whole call, given that of its last attempt. */
   error(last) {
-    if (this.reads) return Object.assign(last, { fate: "not_accepted" });
+    if (this.reads) return Object.assign(last, { applied: "no" });
     return this.unknown ? afterUnknown(last) : last;
   }
 }
@@ -367,7 +367,7 @@ class Attempt {
       // `fetch` could not build the HTTP request, because an argument is invalid. A retry would not help.
       if (error instanceof TypeError && !error.cause && !status) throw error;
       const detail = `no response from ${this.endpoint}: ${error.cause?.message || error.message}`;
-      return { failure: new QuorateError("no_answer", detail, "", NOT_SENT.has(error.cause?.code) ? "not_accepted" : "unknown"), isFinal: false };
+      return { failure: new QuorateError("no_answer", detail, "", NOT_SENT.has(error.cause?.code) ? "no" : "unknown"), isFinal: false };
     }
     if (status < 300 || text.startsWith('{"outcome"')) return { isFinal: true };
     const failure = problemOf(text);
@@ -384,7 +384,7 @@ class Attempt {
     try {
       const response = await fetch(this.endpoint + path, { method, body, headers, signal: this.#abort.signal });
       this.status = response.status;
-      this.leads = response.headers.get("quorate-leads");
+      this.leads = response.headers.get("quorate-is-leader");
       const decoder = new TextDecoder();
       for await (const data of response.body ?? []) {
         this.text += decoder.decode(data, { stream: true });
@@ -421,18 +421,18 @@ class Line {
 
   record(result) {
     this.result = this.unknown && isUnloggedRejection(result) ? fieldsOf(new QuorateError(result.code, result.detail)) : result;
-    this.unknown ||= result.fate === "unknown";
+    this.unknown ||= result.applied === "unknown";
     this.pending = isTemporary(this.result);
   }
 
   giveUp(error) {
-    this.unknown ||= error.fate !== "not_accepted";
+    this.unknown ||= error.applied !== "no";
     if (!this.result || !isTemporary(error)) this.result = fieldsOf(error);
   }
 
   finalResult() {
     if (!this.result) return fieldsOf(new QuorateError("not_ready", "this line was not sent, because earlier lines have no outcome", "send it again after them"));
-    return this.unknown && this.result.fate === "not_accepted" ? fieldsOf(afterUnknown(errorOf(this.result))) : this.result;
+    return this.unknown && this.result.applied === "no" ? fieldsOf(afterUnknown(errorOf(this.result))) : this.result;
   }
 }
 
@@ -474,16 +474,16 @@ function parseBatch({ text, error }, sent) {
   return { results, end: results.length < sent ? end : undefined };
 }
 
-const isTemporary = ({ code, fate }) => (fate === "not_accepted" || fate === "unknown") && (TRANSIENT.has(code) || code === "no_answer");
+const isTemporary = ({ code, applied }) => (applied === "no" || applied === "unknown") && (TRANSIENT.has(code) || code === "no_answer");
 // A rejection without a log index is about one attempt only, and says nothing about earlier ones.
 const isUnloggedRejection = ({ outcome, index }) => outcome === "rejected" && index === undefined;
-const fieldsOf = ({ code, detail, hint, fate }) => ({ code, detail, hint, fate });
+const fieldsOf = ({ code, detail, hint, applied }) => ({ code, detail, hint, applied });
 
 /** The error to report if an earlier attempt may have been applied. */
 function afterUnknown(error) {
-  if (error.fate !== "not_accepted") return error;
+  if (error.applied !== "no") return error;
   const detail = `an earlier attempt may have been applied (last failure: ${error.detail})`;
-  return new QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.faults);
+  return new QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.errors);
 }
 
 function search(fields) {
@@ -504,6 +504,6 @@ function problemOf(text) {
   return errorOf(jsonObject(text) ?? {});
 }
 
-function errorOf({ code, detail, hint, fate, faults }) {
-  return code && fate ? new QuorateError(code, detail, hint, fate, faults) : new QuorateError("no_answer", "this is no answer of Quorate", "", "unknown");
+function errorOf({ code, detail, hint, applied, errors }) {
+  return code && applied ? new QuorateError(code, detail, hint, applied, errors) : new QuorateError("no_answer", "this is no answer of Quorate", "", "unknown");
 }

@@ -45,10 +45,10 @@ class Outcome(TypedDict, total=False):
 
 
 class LineResult(Outcome, total=False):
-    """The result of one line of `propose_all`: an outcome, or an error with `code`, `detail`, `hint` and `fate` but no `outcome`."""
+    """The result of one line of `propose_all`: an outcome, or an error with `code`, `detail`, `hint` and `applied` but no `outcome`."""
 
     hint: str
-    fate: str
+    applied: str
 
 
 class Instance(TypedDict, total=False):
@@ -80,12 +80,12 @@ class Event(TypedDict, total=False):
 
 
 class QuorateError(Exception):
-    """A call that has no result. `fate` says whether any of its attempts was applied: not_accepted, unknown or applied. `faults` has the mistakes in a definition."""
+    """A call that has no result. `applied` says whether any of its attempts was applied: no, unknown or yes. `errors` has the mistakes in a definition."""
 
-    def __init__(self, code: str, detail: str, hint: str = "", fate: str = "not_accepted", faults: Sequence[Mapping[str, Any]] = ()) -> None:
+    def __init__(self, code: str, detail: str, hint: str = "", applied: str = "no", errors: Sequence[Mapping[str, Any]] = ()) -> None:
         text = f"{code}: {detail}" + (f" ({hint})" if hint else "")
-        super().__init__("\n".join([text, *(fault["rendered"] for fault in faults)]))
-        self.code, self.detail, self.hint, self.fate, self.faults = code, detail, hint, fate, faults
+        super().__init__("\n".join([text, *(error["rendered"] for error in errors)]))
+        self.code, self.detail, self.hint, self.applied, self.errors = code, detail, hint, applied, errors
 
 
 class Client:
@@ -191,7 +191,7 @@ class Client:
             left = min(until - time.monotonic(), 0.8)
             query = _given(wait=f"{int(left * 1000)}ms" if left > 0.001 else None, after=after)
             path = f"/v1/machines/{_quoted(machine)}/take?{urllib.parse.urlencode(query)}"
-            # All requests of the call share one key, and one fate.
+            # All requests of the call share one key, and one commit status.
             call = _Call(self._timeout, unknown=unknown)
             taken = self._call("POST", path, body, headers={"Idempotency-Key": key}, call=call, wait=max(left, 0))
             unknown = call.unknown
@@ -275,7 +275,7 @@ class Client:
         """Sends lines until none of them is to be retried. Returns the error if it has to give up."""
         call = _Call(self._timeout, is_batch=True)
         while pending := [line for line in part if line.pending]:
-            # Each line keeps track of its own fate.
+            # Each line keeps track of its own commit status.
             call.unknown = False
             body = b"".join(line.json for line in pending)
             upload = max(len(line.json) for line in pending) / _SLOW_LINK_BYTES_PER_SECOND
@@ -335,7 +335,7 @@ class Client:
                     self._idle[attempt.index].append((attempt.connection, time.monotonic()))
                 failure, is_final = attempt.classify(call.is_batch)
                 if failure and not is_final:
-                    call.unknown |= failure.fate == "unknown"
+                    call.unknown |= failure.applied == "unknown"
                     self._on_failure(call, attempt.index, failure)
                     due = 0.0
                     continue
@@ -416,7 +416,7 @@ class _Call:
     def error(self, last: QuorateError) -> QuorateError:
         """The error of the whole call, given that of its last attempt."""
         if self.reads:
-            last.fate = "not_accepted"
+            last.applied = "no"
             return last
         return _after_unknown(last) if self.unknown else last
 
@@ -443,7 +443,7 @@ class _Attempt:
             return None, True
         if self.error:
             address = f"{self.connection.host}:{self.connection.port}"
-            return QuorateError("no_answer", f"no response from {address}: {self.error!r}", fate="unknown" if self._socket else "not_accepted"), False
+            return QuorateError("no_answer", f"no response from {address}: {self.error!r}", applied="unknown" if self._socket else "no"), False
         if self.status < 300 or self.body.startswith(b'{"outcome"'):
             return None, True
         failure = _problem(self.body)
@@ -478,7 +478,7 @@ class _Attempt:
             return
         self.connection.request(method, path, body if len(body) <= _BLOCK_BYTES else self._blocks(body), {**headers, "Content-Length": str(len(body))})
         with self.connection.getresponse() as response:
-            self.status, self.leads = response.status, response.getheader("Quorate-Leads")
+            self.status, self.leads = response.status, response.getheader("Quorate-Is-Leader")
             while data := response.read1(_BLOCK_BYTES):
                 self.body += data
                 if self.status < 300:
@@ -505,12 +505,12 @@ class _Line:
     def record(self, result: dict[str, Any]) -> None:
         if self.unknown and _is_unlogged_rejection(result):
             result = _fields(QuorateError(result["code"], result["detail"]))
-        self.unknown |= result.get("fate") == "unknown"
+        self.unknown |= result.get("applied") == "unknown"
         self.result = result
         self.pending = self.failed_temporarily()
 
     def give_up(self, error: QuorateError) -> None:
-        self.unknown |= error.fate != "not_accepted"
+        self.unknown |= error.applied != "no"
         if self.result is None or not _is_temporary(vars(error)):
             self.result = _fields(error)
 
@@ -520,7 +520,7 @@ class _Line:
     def final_result(self) -> Any:
         if self.result is None:
             return _fields(QuorateError("not_ready", "this line was not sent, because earlier lines have no outcome", "send it again after them"))
-        if self.unknown and self.result.get("fate") == "not_accepted":
+        if self.unknown and self.result.get("applied") == "no":
             return _fields(_after_unknown(_error_of(self.result)))
         return self.result
 
@@ -544,7 +544,7 @@ def _parse_batch(response: _Attempt, sent: int) -> tuple[list[dict[str, Any]], d
     Raises if a line number or the end line is wrong, because then no result can be trusted to belong to its line.
     """
     results: list[dict[str, Any]] = []
-    end = _fields(QuorateError("no_answer", f"the response was cut: {response.error or 'it has no end line'}", fate="unknown"))
+    end = _fields(QuorateError("no_answer", f"the response was cut: {response.error or 'it has no end line'}", applied="unknown"))
     # The text after the last line break was cut.
     for text in response.body.split(b"\n")[:-1]:
         value = _json_object(text) or {}
@@ -554,7 +554,7 @@ def _parse_batch(response: _Attempt, sent: int) -> tuple[list[dict[str, Any]], d
             end = value.get("error", {})
             break
         else:
-            raise QuorateError("invalid_response", f"after {len(results)} responses to {sent} lines came {bytes(text[:200])!r}", fate="unknown")
+            raise QuorateError("invalid_response", f"after {len(results)} responses to {sent} lines came {bytes(text[:200])!r}", applied="unknown")
     return results, end if len(results) < sent else {}
 
 
@@ -574,7 +574,7 @@ _TRANSIENT = {"overloaded", "no_leader", "disk_full", "stopping", "not_ready", "
 
 
 def _is_temporary(problem: Mapping[str, Any]) -> bool:
-    return problem.get("fate") in ("not_accepted", "unknown") and (problem.get("code") in _TRANSIENT or problem.get("code") == "no_answer")
+    return problem.get("applied") in ("no", "unknown") and (problem.get("code") in _TRANSIENT or problem.get("code") == "no_answer")
 
 
 def _is_unlogged_rejection(outcome: Mapping[str, Any]) -> bool:
@@ -584,14 +584,14 @@ def _is_unlogged_rejection(outcome: Mapping[str, Any]) -> bool:
 
 def _after_unknown(error: QuorateError) -> QuorateError:
     """The error to report if an earlier attempt may have been applied."""
-    if error.fate != "not_accepted":
+    if error.applied != "no":
         return error
     detail = f"an earlier attempt may have been applied (last failure: {error.detail})"
-    return QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.faults)
+    return QuorateError(error.code, detail, "read the state, or retry with the same key", "unknown", error.errors)
 
 
 def _fields(error: QuorateError) -> dict[str, Any]:
-    return {"code": error.code, "detail": error.detail, "hint": error.hint, "fate": error.fate}
+    return {"code": error.code, "detail": error.detail, "hint": error.hint, "applied": error.applied}
 
 
 def _json_object(text: bytes) -> Optional[dict[str, Any]]:
@@ -608,9 +608,9 @@ def _problem(text: bytes) -> QuorateError:
 
 def _error_of(problem: Mapping[str, Any]) -> QuorateError:
     try:
-        return QuorateError(problem["code"], problem["detail"], problem["hint"], problem["fate"], problem.get("faults", ()))
+        return QuorateError(problem["code"], problem["detail"], problem["hint"], problem["applied"], problem.get("errors", ()))
     except (KeyError, TypeError):
-        return QuorateError("no_answer", "this is no answer of Quorate", fate="unknown")
+        return QuorateError("no_answer", "this is no answer of Quorate", applied="unknown")
 
 
 def _endpoint(text: str, encrypted: bool) -> tuple[str, bool]:

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::outcome::{AnswerFields, Committed, Created, Ignored, Outcome, OutcomeKind, Rejection};
-use crate::problem::{Fate, Problem, ProblemCode};
+use crate::problem::{Problem, ProblemCode, WasApplied};
 use crate::proposal::Expect;
 use crate::transaction::TransactionStep;
 
@@ -65,7 +65,7 @@ pub struct BatchEnd {
     pub complete: bool,
     /// The number of [`LineResponse`]s before this line.
     pub responses: u64,
-    /// Why the batch is not complete. The error and its fate apply to all lines without a response.
+    /// Why the batch is not complete. The error and its commit status apply to all lines without a response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
 }
@@ -119,7 +119,7 @@ impl TryFrom<AnswerFields> for BatchAnswer {
                 let problem =
                     Problem::new(code, fields.detail.unwrap_or_default(), fields.hint.unwrap_or_default());
                 return Ok(BatchAnswer::Problem(Problem {
-                    fate: fields.fate.unwrap_or(Fate::Unknown),
+                    applied: fields.applied.unwrap_or(WasApplied::Unknown),
                     ..problem
                 }));
             }

@@ -1,4 +1,4 @@
-//! Bodies of `/v1/machines`: definitions, and the faults of a refused definition.
+//! Bodies of `/v1/machines`: definitions, and the errors of a refused definition.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -20,19 +20,19 @@ pub struct DefinitionApplied {
     pub term: u64,
     /// Suspicious parts of the definition. They do not prevent its use.
     #[serde(default)]
-    pub warnings: Vec<Fault>,
+    pub warnings: Vec<DefinitionError>,
 }
 
-/// A fault (an error) or a warning about the source of a definition.
+/// An error or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Fault {
+pub struct DefinitionError {
     /// The line in the source, from 1.
     pub line: u64,
     /// The column, from 1.
     pub column: u64,
     /// The path of the key, as in `states.Running.on.stop`; empty for the whole text.
     pub path: String,
-    /// The description of the fault, in one line.
+    /// The description of the error, in one line.
     pub message: String,
     /// Advice on how to correct the definition.
     #[serde(default, skip_serializing_if = "Option::is_none")]

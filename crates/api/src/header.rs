@@ -30,7 +30,7 @@ pub const QUORATE_APPLIED_MS: &str = "quorate-applied-ms";
 pub const QUORATE_CONTACT_MS: &str = "quorate-contact-ms";
 
 /// On the answer to a write: `true` if the answering node is the leader, so that the client can send its next request there.
-pub const QUORATE_LEADS: &str = "quorate-leads";
+pub const QUORATE_IS_LEADER: &str = "quorate-is-leader";
 
 /// The W3C header that links a request to a distributed trace.
 pub const TRACEPARENT: &str = "traceparent";

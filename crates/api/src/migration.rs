@@ -32,7 +32,7 @@ pub struct MigrationRow {
     /// The reason why the migration would fail. If there is no target state (`to` is absent), the reason applies to all instances with this version
     /// and state. If there is a target state, the reason names the first instance that would fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fault: Option<String>,
+    pub error: Option<String>,
 }
 
 /// The answer to `POST /v1/machines/{machine}/migration`, which migrates a limited number of instances to the machine's newest version.

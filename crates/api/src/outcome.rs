@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::meaning::{Exit, Meaning, of};
-use crate::problem::Fate;
+use crate::problem::WasApplied;
 
 /// The answer to a proposal: the outcome and, with `?explain=true`, a trace of the proposal through the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub(crate) struct AnswerFields {
     pub(crate) code: Option<String>,
     pub(crate) detail: Option<String>,
     pub(crate) hint: Option<String>,
-    pub(crate) fate: Option<Fate>,
+    pub(crate) applied: Option<WasApplied>,
     explain: Option<Vec<ExplainStep>>,
 }
 
@@ -191,11 +191,11 @@ impl Rejection {
 #[serde(rename_all = "snake_case")]
 pub enum RejectionCode {
     /// No machine has this name.
-    UnknownMachine,
+    MachineNotFound,
     /// The machine has no instance with this id.
-    UnknownInstance,
+    InstanceNotFound,
     /// An instance with this id exists already.
-    Exists,
+    AlreadyExists,
     /// No state of the machine handles this event.
     UnknownEvent,
     /// The current state does not handle this event, or no event leads from it to the target state.
@@ -219,7 +219,7 @@ pub enum RejectionCode {
     /// The command is too large.
     TooLarge,
     /// The request id was used before for another command.
-    KeyReused,
+    IdempotencyConflict,
     /// A code that this client does not know. No server sends it.
     #[serde(other)]
     Other = 255,
@@ -228,9 +228,9 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the variants.
     pub const TABLE: [(RejectionCode, &'static str, Meaning); 15] = [
-        (RejectionCode::UnknownMachine, "unknown_machine", of(404, Exit::NotFound)),
-        (RejectionCode::UnknownInstance, "unknown_instance", of(404, Exit::NotFound)),
-        (RejectionCode::Exists, "exists", of(409, Exit::Conflict)),
+        (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
+        (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
+        (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
         (RejectionCode::UnknownEvent, "unknown_event", of(409, Exit::Rejected)),
         (RejectionCode::NoTransition, "no_transition", of(409, Exit::Rejected)),
         (RejectionCode::GuardFailed, "guard_failed", of(409, Exit::Rejected)),
@@ -242,7 +242,7 @@ impl RejectionCode {
         (RejectionCode::Final, "final", of(409, Exit::Rejected)),
         (RejectionCode::CostExceeded, "cost_exceeded", of(409, Exit::Rejected)),
         (RejectionCode::TooLarge, "too_large", of(413, Exit::Usage)),
-        (RejectionCode::KeyReused, "key_reused", of(409, Exit::Conflict)),
+        (RejectionCode::IdempotencyConflict, "idempotency_conflict", of(409, Exit::Conflict)),
     ];
 
     /// Returns the name of this rejection code, as it appears in JSON.
@@ -294,7 +294,7 @@ impl Outcome {
 pub enum Creation {
     /// The instance was created.
     Created(Created),
-    /// The instance was not created. If the code is `exists`, it was there before.
+    /// The instance was not created. If the code is `already_exists`, it was there before.
     Rejected(Rejection),
 }
 

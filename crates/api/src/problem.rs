@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::HealthCheck;
-use crate::definition::Fault;
+use crate::definition::DefinitionError;
 use crate::meaning::{Exit, Meaning, of};
 
 /// The media type of a [`Problem`] (RFC 9457, section 3).
@@ -20,13 +20,13 @@ pub struct Problem {
     /// Advice on what the caller can do next.
     pub hint: String,
     /// Whether the request may have been applied.
-    pub fate: Fate,
+    pub applied: WasApplied,
     /// The position of the error in the request body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
     /// The validation errors in a machine definition that the server refused. After 100 errors, one last item says how many more there are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub faults: Vec<Fault>,
+    pub errors: Vec<DefinitionError>,
     /// The failed checks of `/livez` or `/readyz`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<HealthCheck>,
@@ -35,13 +35,13 @@ pub struct Problem {
 /// Whether a failed request was applied.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fate {
+pub enum WasApplied {
     /// The request was not applied and never will be: a retry is safe.
-    NotAccepted,
+    No,
     /// The request may have been applied, or may still be: retry only with the same `Idempotency-Key` or `Quorate-Request`.
     Unknown,
     /// The request was applied; only its answer is missing.
-    Applied,
+    Yes,
 }
 
 /// A line and a column in the request body. Both count from 1.
@@ -58,7 +58,7 @@ pub struct Place {
 #[serde(rename_all = "snake_case")]
 pub enum ProblemCode {
     /// The request is not valid: its syntax, a field, a header or a parameter.
-    Malformed,
+    InvalidArgument,
     /// The client has presented neither a certificate nor a valid token.
     Unauthenticated,
     /// The caller does not have the needed role.
@@ -68,13 +68,13 @@ pub enum ProblemCode {
     /// The route exists, but not with this method.
     MethodNotAllowed,
     /// The machine, or this version of it, does not exist.
-    UnknownMachine,
+    MachineNotFound,
     /// The instance does not exist.
-    UnknownInstance,
+    InstanceNotFound,
     /// This version of the machine exists with another definition.
     VersionConflict,
     /// The request id was used before for another request.
-    KeyReused,
+    IdempotencyConflict,
     /// The cluster has reached a limit.
     LimitReached,
     /// The cluster refuses the request; the detail gives the reason.
@@ -82,14 +82,14 @@ pub enum ProblemCode {
     /// The requested part of a history or of the feed is no longer kept.
     Compacted,
     /// The request's body did not arrive in time.
-    TooSlow,
+    RequestTimeout,
     /// The body is larger than the server accepts.
     TooLarge,
     /// The host name in the request is not one of the names that this server accepts.
     UnknownHost,
     /// The route does not read bodies of this media type.
     UnsupportedMediaType,
-    /// The machine definition is invalid. The error response lists up to 100 faults of the definition.
+    /// The machine definition is invalid. The error response lists up to 100 errors of the definition.
     InvalidDefinition,
     /// The node is overloaded, and one of its queues is full: retry later.
     Overloaded,
@@ -108,7 +108,7 @@ pub enum ProblemCode {
     /// There was no answer in time: the outcome is unknown.
     TimedOut,
     /// A retry came too late: the cluster no longer keeps replies for its request id. The retry is not applied, but an earlier attempt may have been.
-    Forgotten,
+    RequestIdExpired,
     /// The session was never opened, or has expired.
     SessionUnknown,
     /// An error in the server itself.
@@ -122,15 +122,15 @@ impl ProblemCode {
     /// The HTTP status and the exit code of a problem.
     pub const fn meaning(self) -> Meaning {
         match self {
-            ProblemCode::Malformed => of(400, Exit::Usage),
+            ProblemCode::InvalidArgument => of(400, Exit::Usage),
             ProblemCode::Unauthenticated => of(401, Exit::Error),
             ProblemCode::Forbidden => of(403, Exit::Error),
             ProblemCode::UnknownRoute => of(404, Exit::Error),
             ProblemCode::MethodNotAllowed => of(405, Exit::Error),
-            ProblemCode::UnknownMachine | ProblemCode::UnknownInstance => of(404, Exit::NotFound),
-            ProblemCode::VersionConflict | ProblemCode::KeyReused => of(409, Exit::Conflict),
+            ProblemCode::MachineNotFound | ProblemCode::InstanceNotFound => of(404, Exit::NotFound),
+            ProblemCode::VersionConflict | ProblemCode::IdempotencyConflict => of(409, Exit::Conflict),
             ProblemCode::LimitReached | ProblemCode::Refused => of(409, Exit::Rejected),
-            ProblemCode::TooSlow => of(408, Exit::Unavailable),
+            ProblemCode::RequestTimeout => of(408, Exit::Unavailable),
             ProblemCode::Compacted => of(410, Exit::Error),
             ProblemCode::TooLarge => of(413, Exit::Usage),
             ProblemCode::UnknownHost => of(421, Exit::Usage),
@@ -143,7 +143,7 @@ impl ProblemCode {
             | ProblemCode::Removed
             | ProblemCode::Stopping
             | ProblemCode::NotReady => of(503, Exit::Unavailable),
-            ProblemCode::TimedOut | ProblemCode::Forgotten | ProblemCode::SessionUnknown => {
+            ProblemCode::TimedOut | ProblemCode::RequestIdExpired | ProblemCode::SessionUnknown => {
                 of(504, Exit::Unknown)
             }
             ProblemCode::Internal | ProblemCode::Other => of(500, Exit::Error),
@@ -158,9 +158,9 @@ impl Problem {
             code,
             detail: detail.into(),
             hint: hint.into(),
-            fate: Fate::NotAccepted,
+            applied: WasApplied::No,
             place: None,
-            faults: Vec::new(),
+            errors: Vec::new(),
             checks: Vec::new(),
         }
     }
@@ -169,10 +169,10 @@ impl Problem {
     /// `Unknown` for every kind of problem. This warns scripts that a retry could apply the request twice.
     pub const fn meaning(&self) -> Meaning {
         let Meaning { status, exit } = self.code.meaning();
-        match self.fate {
-            Fate::NotAccepted => of(status, exit),
-            Fate::Unknown => of(status, Exit::Unknown),
-            Fate::Applied => of(status, Exit::Applied),
+        match self.applied {
+            WasApplied::No => of(status, exit),
+            WasApplied::Unknown => of(status, Exit::Unknown),
+            WasApplied::Yes => of(status, Exit::Applied),
         }
     }
 }

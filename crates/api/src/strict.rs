@@ -167,7 +167,7 @@ mod tests {
             ("no JSON {\"", ""),
         ];
         for (text, words) in table {
-            let told = check_json(text).err().map(|fault| fault.to_string()).unwrap_or_default();
+            let told = check_json(text).err().map(|error| error.to_string()).unwrap_or_default();
             assert!(told.starts_with(words), "{text}: {told}");
             assert_eq!(told.is_empty(), words.is_empty(), "{text}: {told}");
         }

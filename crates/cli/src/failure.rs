@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use quorate_api::meaning::Exit;
-use quorate_api::problem::{Fate, Problem};
+use quorate_api::problem::{Problem, WasApplied};
 use quorate_api::text::plain;
 use quorate_client::{ClientError, ConfigError, TlsError};
 
@@ -72,24 +72,24 @@ impl From<ClientError> for Failure {
             ClientError::NotAccepted { .. } => Exit::Unavailable,
             ClientError::Unknown { .. } => Exit::Unknown,
             ClientError::Refused { problem, .. } => problem.meaning().exit,
-            ClientError::Malformed { fate, .. } => match fate {
-                Fate::NotAccepted => Exit::Error,
-                Fate::Unknown => Exit::Unknown,
-                Fate::Applied => Exit::Applied,
+            ClientError::Malformed { applied, .. } => match applied {
+                WasApplied::No => Exit::Error,
+                WasApplied::Unknown => Exit::Unknown,
+                WasApplied::Yes => Exit::Applied,
             },
         };
         // The answer of a server stays on one line, so that it cannot imitate a message of this program.
         let mut what = plain(&error.to_string()).into_owned();
         if let ClientError::Refused { problem, .. } = &error {
-            what.push_str(&faults(problem));
+            what.push_str(&errors(problem));
         }
         Failure { exit, what, hint: error.hint().as_deref().map(for_command_line) }
     }
 }
 
 /// Joins the validation errors of a machine definition into one text. The server has already formatted each error.
-fn faults(problem: &Problem) -> String {
-    problem.faults.iter().map(|fault| format!("\n\n{}", fault.rendered.trim_end())).collect()
+fn errors(problem: &Problem) -> String {
+    problem.errors.iter().map(|error| format!("\n\n{}", error.rendered.trim_end())).collect()
 }
 
 impl From<TlsError> for Failure {
@@ -107,15 +107,16 @@ impl From<ConfigError> for Failure {
 #[cfg(test)]
 mod tests {
     use quorate_api::meaning::Exit;
-    use quorate_api::problem::{Fate, Problem, ProblemCode};
+    use quorate_api::problem::{Problem, ProblemCode, WasApplied};
     use quorate_client::{ClientError, FailureKind};
 
     use super::Failure;
 
-    /// A script must not repeat a command that may have been applied, so the exit code must show the fate of each error.
+    /// A script must not repeat a command that may have been applied, so the exit code must show the commit status of each error.
     #[test]
-    fn the_exit_code_of_every_client_error_says_its_fate() {
-        let problem = |fate| Box::new(Problem { fate, ..Problem::new(ProblemCode::Internal, "d", "h") });
+    fn the_exit_code_of_every_client_error_says_its_commit_status() {
+        let problem =
+            |applied| Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") });
         let failures =
             || vec![quorate_client::Failure { endpoint: "n:1".into(), kind: FailureKind::NoListener }];
         let mut errors = vec![
@@ -123,21 +124,23 @@ mod tests {
             (ClientError::NotAccepted { attempts: 1, failures: failures() }, Exit::Unavailable),
             (ClientError::Unknown { attempts: 1, failures: failures() }, Exit::Unknown),
         ];
-        for (fate, exit) in
-            [(Fate::NotAccepted, Exit::Error), (Fate::Unknown, Exit::Unknown), (Fate::Applied, Exit::Applied)]
-        {
+        for (applied, exit) in [
+            (WasApplied::No, Exit::Error),
+            (WasApplied::Unknown, Exit::Unknown),
+            (WasApplied::Yes, Exit::Applied),
+        ] {
             let endpoint = "n:1".to_owned();
-            let refused = ClientError::Refused { endpoint, status: 500, problem: problem(fate) };
+            let refused = ClientError::Refused { endpoint, status: 500, problem: problem(applied) };
             let endpoint = "n:1".to_owned();
-            let malformed = ClientError::Malformed { endpoint, detail: "no".into(), fate };
+            let malformed = ClientError::Malformed { endpoint, detail: "no".into(), applied };
             errors.extend([(refused, exit), (malformed, exit)]);
         }
         for (error, exit) in errors {
-            let fate = error.fate();
+            let applied = error.applied();
             let failure = Failure::from(error.clone());
             assert_eq!(failure.exit, exit, "{error:?}");
-            assert_eq!(failure.exit == Exit::Unknown, fate == Fate::Unknown, "{error:?}");
-            assert_eq!(failure.exit == Exit::Applied, fate == Fate::Applied, "{error:?}");
+            assert_eq!(failure.exit == Exit::Unknown, applied == WasApplied::Unknown, "{error:?}");
+            assert_eq!(failure.exit == Exit::Applied, applied == WasApplied::Yes, "{error:?}");
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use quorate_api::batch::{BatchAnswer, BatchEnd, BatchLine, LineOutcome, LineResponse};
-use quorate_api::problem::{Fate, Problem, ProblemCode};
+use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::calls::{call, random_key};
@@ -24,7 +24,7 @@ impl Client {
     /// `POST /v1/proposals`: creations and proposals. Returns exactly one outcome or error for each line, in the order of the lines.
     ///
     /// The client retries the lines that got a temporary error or no response, unless that could apply a line twice (it has no request id) or
-    /// reorder the lines of an instance. The fate of a line's error covers all attempts.
+    /// reorder the lines of an instance. The commit status of a line's error covers all attempts.
     ///
     /// # Errors
     /// See [`ClientError`]. The call fails as a whole only if no line has received a response.
@@ -47,19 +47,19 @@ impl Client {
     /// Sends the pending lines of `batch` in one request, and records the response.
     async fn send_pending(&self, batch: &mut Batch<'_>, attempts: &mut Attempts) -> Result<(), ClientError> {
         let (call, sent) = (batch.call(), batch.pending().count());
-        // Each line keeps track of its own fate.
+        // Each line keeps track of its own commit status.
         attempts.unknown = false;
         let result = self.send_with_retry(&call, attempts).await;
         let parsed = result.and_then(|mut response| {
             let (answers, end) = parse(&mut response, sent).map_err(|detail| ClientError::Malformed {
                 endpoint: response.endpoint.clone(),
                 detail,
-                fate: Fate::Unknown,
+                applied: WasApplied::Unknown,
             })?;
             Ok((response.endpoint, answers, end))
         });
         let unknown =
-            attempts.unknown || parsed.as_ref().is_err_and(|error| error.fate() != Fate::NotAccepted);
+            attempts.unknown || parsed.as_ref().is_err_and(|error| error.applied() != WasApplied::No);
         batch.pending().for_each(|line| line.unknown |= unknown);
         let (endpoint, answers, end) = parsed?;
         if answers.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
@@ -202,7 +202,8 @@ impl<'a> Line<'a> {
         {
             answer = BatchAnswer::Problem(problem);
         }
-        self.unknown |= matches!(&answer, BatchAnswer::Problem(problem) if problem.fate == Fate::Unknown);
+        self.unknown |=
+            matches!(&answer, BatchAnswer::Problem(problem) if problem.applied == WasApplied::Unknown);
         self.answer = Some(answer);
         self.pending = self.temporary_error().is_some() && (self.has_id || !self.unknown);
     }
@@ -216,11 +217,11 @@ impl<'a> Line<'a> {
 
     fn into_answer(self) -> BatchAnswer {
         match self.answer.expect("each response gives all pending lines an answer") {
-            BatchAnswer::Problem(problem) if self.unknown && problem.fate == Fate::NotAccepted => {
+            BatchAnswer::Problem(problem) if self.unknown && problem.applied == WasApplied::No => {
                 let detail =
                     format!("an earlier attempt may have been applied (last failure: {})", problem.detail);
                 let hint = "read the instance, or retry with the same request id".to_owned();
-                BatchAnswer::Problem(Problem { fate: Fate::Unknown, detail, hint, ..problem })
+                BatchAnswer::Problem(Problem { applied: WasApplied::Unknown, detail, hint, ..problem })
             }
             answer @ (BatchAnswer::Problem(_) | BatchAnswer::Outcome(_)) => answer,
         }
@@ -269,7 +270,7 @@ fn problem_of(failure: &Failure) -> Problem {
         return (**problem).clone();
     }
     let hint = "read the instance, or retry with the same request id";
-    Problem { fate: failure.fate(), ..Problem::new(ProblemCode::TimedOut, failure.to_string(), hint) }
+    Problem { applied: failure.applied(), ..Problem::new(ProblemCode::TimedOut, failure.to_string(), hint) }
 }
 
 /// Combines concurrent proposals into batches; see [`Client::pipeline`]. A clone is cheap. The background task ends when all clones are dropped.
@@ -337,7 +338,7 @@ impl From<Problem> for ClientError {
             return ClientError::Refused { endpoint, status, problem };
         }
         let failure = Failure { endpoint, kind: FailureKind::Problem(status, problem) };
-        let (attempts, is_unknown) = (1, failure.fate() != Fate::NotAccepted);
+        let (attempts, is_unknown) = (1, failure.applied() != WasApplied::No);
         let failures = vec![failure];
         match is_unknown {
             true => ClientError::Unknown { attempts, failures },

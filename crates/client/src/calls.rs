@@ -103,7 +103,7 @@ impl Client {
     /// `PUT /v1/machines/{machine}`: applies a machine definition. The call is idempotent, so the client retries it after a failure.
     ///
     /// # Errors
-    /// See [`ClientError`]. A definition with faults is `Refused`, and the problem lists the faults.
+    /// See [`ClientError`]. A definition with errors is `Refused`, and the problem lists the errors.
     pub async fn apply(
         &self,
         machine: &str,
@@ -236,7 +236,7 @@ impl Client {
         options: &WriteOptions,
     ) -> Result<TakeOutcome, ClientError> {
         let (until, mut after) = (Instant::now() + wait, None);
-        // All requests of the call share one request id, and one fate.
+        // All requests of the call share one request id, and one commit status.
         let (options, mut unknown) = (self.with_key(options), false);
         loop {
             // Split a long wait into several requests, so that no request exceeds the client's request timeout.

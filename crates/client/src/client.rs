@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::outcome::Rejection;
-use quorate_api::problem::{Fate, Problem, ProblemCode};
+use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
@@ -275,11 +275,11 @@ impl Client {
                 Err(kind) => kind,
             };
             let failure = Failure { endpoint: endpoint.authority().to_owned(), kind };
-            let fate = if call.only_reads() { Fate::NotAccepted } else { failure.fate() };
-            attempts.unknown |= fate == Fate::Unknown;
+            let applied = if call.only_reads() { WasApplied::No } else { failure.applied() };
+            attempts.unknown |= applied == WasApplied::Unknown;
             self.on_failure(attempts, failure);
             // A call that may not be repeated is never hedged, so no other attempt is open.
-            if !may_repeat(fate, call.repeatable) {
+            if !may_repeat(applied, call.repeatable) {
                 return Err(attempts.give_up());
             }
             due = Some(Instant::now());
@@ -395,7 +395,7 @@ pub(crate) fn read<T: DeserializeOwned>(call: &Call, answer: &RawAnswer) -> Resu
     serde_json::from_slice(&answer.body).map_err(|error| ClientError::Malformed {
         endpoint: answer.endpoint.clone(),
         detail: format!("status {}: {error}", answer.status),
-        fate: call.fate_in_doubt(),
+        applied: call.applied_without_response(),
     })
 }
 
@@ -416,8 +416,8 @@ fn final_answer(call: &Call, answer: RawAnswer, attempts: &Attempts) -> Result<R
     let problem = match serde_json::from_slice::<Problem>(&body) {
         Ok(problem) => Box::new(problem),
         Err(error) => {
-            let (detail, fate) = (format!("status {status}: {error}"), call.fate_in_doubt());
-            return Err(ClientError::Malformed { endpoint, detail, fate });
+            let (detail, applied) = (format!("status {status}: {error}"), call.applied_without_response());
+            return Err(ClientError::Malformed { endpoint, detail, applied });
         }
     };
     let error = ClientError::Refused { endpoint, status, problem };

@@ -1,6 +1,6 @@
 //! The errors of a client call, grouped by how the caller should react. Each message says what failed, why, and what to do.
 
-use quorate_api::problem::{Fate, Problem};
+use quorate_api::problem::{Problem, WasApplied};
 
 /// An invalid endpoint.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -52,18 +52,18 @@ pub enum ClientError {
         /// Why the answer could not be parsed.
         detail: String,
         /// Whether the call may have been applied.
-        fate: Fate,
+        applied: WasApplied,
     },
 }
 
 impl ClientError {
     /// Whether the call may have been applied.
-    pub fn fate(&self) -> Fate {
+    pub fn applied(&self) -> WasApplied {
         match self {
-            ClientError::Invalid(_) | ClientError::NotAccepted { .. } => Fate::NotAccepted,
-            ClientError::Unknown { .. } => Fate::Unknown,
-            ClientError::Malformed { fate, .. } => *fate,
-            ClientError::Refused { problem, .. } => problem.fate,
+            ClientError::Invalid(_) | ClientError::NotAccepted { .. } => WasApplied::No,
+            ClientError::Unknown { .. } => WasApplied::Unknown,
+            ClientError::Malformed { applied, .. } => *applied,
+            ClientError::Refused { problem, .. } => problem.applied,
         }
     }
 
@@ -71,7 +71,7 @@ impl ClientError {
     pub(crate) fn after_unknown(self, attempts: u32) -> ClientError {
         match self {
             ClientError::NotAccepted { failures, .. } => ClientError::Unknown { attempts, failures },
-            ClientError::Refused { endpoint, status, problem } if problem.fate == Fate::NotAccepted => {
+            ClientError::Refused { endpoint, status, problem } if problem.applied == WasApplied::No => {
                 let failures = vec![Failure { endpoint, kind: FailureKind::Problem(status, problem) }];
                 ClientError::Unknown { attempts, failures }
             }
@@ -131,14 +131,14 @@ pub enum FailureKind {
 
 impl Failure {
     /// Whether the request may have been applied.
-    pub fn fate(&self) -> Fate {
+    pub fn applied(&self) -> WasApplied {
         match &self.kind {
-            FailureKind::NoListener | FailureKind::Unreachable(_) => Fate::NotAccepted,
+            FailureKind::NoListener | FailureKind::Unreachable(_) => WasApplied::No,
             FailureKind::TimedOut(_)
             | FailureKind::Broken(_)
             | FailureKind::AnswerTooLarge(_)
-            | FailureKind::Status(_) => Fate::Unknown,
-            FailureKind::Problem(_, problem) => problem.fate,
+            | FailureKind::Status(_) => WasApplied::Unknown,
+            FailureKind::Problem(_, problem) => problem.applied,
         }
     }
 

@@ -9,8 +9,8 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response};
-use quorate_api::header::{QUORATE_AGE_MS, QUORATE_LEADS};
-use quorate_api::problem::{Fate, Problem, ProblemCode};
+use quorate_api::header::{QUORATE_AGE_MS, QUORATE_IS_LEADER};
+use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::ClientConfig;
@@ -55,9 +55,9 @@ impl Call {
         self.method == Method::GET
     }
 
-    /// The `Fate` to report if the answer is missing or invalid: `Unknown` for a write, `NotAccepted` for a read.
-    pub(crate) fn fate_in_doubt(&self) -> Fate {
-        if self.only_reads() { Fate::NotAccepted } else { Fate::Unknown }
+    /// The `WasApplied` to report if the answer is missing or invalid: `Unknown` for a write, `NotAccepted` for a read.
+    pub(crate) fn applied_without_response(&self) -> WasApplied {
+        if self.only_reads() { WasApplied::No } else { WasApplied::Unknown }
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct RawAnswer {
     pub(crate) status: u16,
     /// Whether the body is `application/problem+json`.
     pub(crate) is_problem: bool,
-    /// Whether the node leads; see [`QUORATE_LEADS`].
+    /// Whether the node leads; see [`QUORATE_IS_LEADER`].
     pub(crate) leads: Option<bool>,
     pub(crate) body: Vec<u8>,
     /// Why `body` is incomplete. Only the response to a batch is returned in that state.
@@ -210,7 +210,7 @@ impl RawAnswer {
             endpoint: endpoint.authority().to_owned(),
             status: response.status().as_u16(),
             is_problem: content_type.is_some_and(|value| value.starts_with("application/problem+json")),
-            leads: response.headers().get(QUORATE_LEADS).map(|leads| leads == "true"),
+            leads: response.headers().get(QUORATE_IS_LEADER).map(|leads| leads == "true"),
             body: Vec::new(),
             cut: None,
         }
@@ -236,7 +236,7 @@ impl RawAnswer {
 /// Whether a retry may help after this error. False for unknown error codes. Also false if the error says that the call was applied: a retry could
 /// fail with another error, and the caller would not learn that the call was applied.
 pub(crate) fn is_transient(problem: &Problem) -> bool {
-    problem.fate != Fate::Applied
+    problem.applied != WasApplied::Yes
         && matches!(
             problem.code,
             ProblemCode::Overloaded

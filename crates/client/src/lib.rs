@@ -1,7 +1,7 @@
 //! quorate-client: a client of a Quorate cluster over HTTP/JSON.
 //!
 //! The client keeps connections, prefers the leader, avoids endpoints that failed, and retries with growing random delays. **A call that may have been
-//! applied is repeated only with the same request id**, so no retry is applied twice. Each error has a fate: not accepted, unknown, or applied.
+//! applied is repeated only with the same request id**, so no retry is applied twice. Each error has a commit status: not accepted, unknown, or applied.
 //!
 //! *Knows nothing of* the command line, consensus, or the meaning of a definition.
 //!

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
-use quorate_api::problem::Fate;
+use quorate_api::problem::WasApplied;
 
 /// The number of attempts and the delays between them.
 #[derive(Clone, Debug)]
@@ -42,11 +42,11 @@ impl RetryPolicy {
 
 /// Whether a call may be sent again after a failure. If the call may have been applied, it must be `repeatable`: it only reads, is idempotent, or has a
 /// request id.
-pub fn may_repeat(fate: Fate, repeatable: bool) -> bool {
-    match fate {
-        Fate::NotAccepted => true,
-        Fate::Unknown => repeatable,
-        Fate::Applied => false,
+pub fn may_repeat(applied: WasApplied, repeatable: bool) -> bool {
+    match applied {
+        WasApplied::No => true,
+        WasApplied::Unknown => repeatable,
+        WasApplied::Yes => false,
     }
 }
 

@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
 use quorate_api::feed::{Event, EventFilter, Position};
-use quorate_api::problem::{Fate, Problem, ProblemCode};
+use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use serde::Deserialize;
 
 use crate::calls::{call, with_query};
@@ -114,7 +114,7 @@ impl Watch {
                 Some(Err(error)) if self.ready.is_empty() => {
                     self.open = None;
                     let (endpoint, detail) = (endpoint.to_owned(), format!("invalid event: {error}"));
-                    return Err(ClientError::Malformed { endpoint, detail, fate: Fate::NotAccepted });
+                    return Err(ClientError::Malformed { endpoint, detail, applied: WasApplied::No });
                 }
                 // Close the connection. The events already parsed are delivered first. Then the client reconnects and resumes from its last position
                 // in the change feed.

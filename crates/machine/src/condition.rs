@@ -37,10 +37,10 @@ impl<'a> Condition<'a> {
                 meter.charge(1 + counts.len() / ITEMS_PER_UNIT);
                 counts.iter().any(|count| *count > 0) && read(text, &machine.versions[version], meter).is_ok()
             };
-            if let Err(fault) = &read_latest
+            if let Err(error) = &read_latest
                 && !machine.counts.iter().rev().take_while(|_| !meter.is_exhausted()).any(fits)
             {
-                return Err(fault.clone());
+                return Err(error.clone());
             }
             versions.insert(latest.version(), read_latest.ok());
         }

@@ -99,8 +99,8 @@ impl Definition {
         let draft = json::read(text, &mut report).and_then(|root| validate::draft(&root, &mut report));
         let definition = match (report.first_fault(), draft) {
             (None, Some(draft)) => Definition::build(&draft),
-            (fault, _) => {
-                let detail = fault.unwrap_or_else(|| "not a definition".to_owned());
+            (error, _) => {
+                let detail = error.unwrap_or_else(|| "not a definition".to_owned());
                 return Err(InvalidDefinition { detail });
             }
         };
@@ -148,7 +148,7 @@ impl Definition {
         drafts.sort_by(|a, b| a.name.cmp(&b.name));
         let place_of_state = |name: &str| {
             let place = drafts.binary_search_by(|state| state.name.as_str().cmp(name));
-            StateId(place_u16(place.expect("a draft without faults names only its own states")))
+            StateId(place_u16(place.expect("a draft without errors names only its own states")))
         };
         let place_of_event = |name: &String| {
             place_u16(events.binary_search(name).expect("every event of the draft was collected above"))

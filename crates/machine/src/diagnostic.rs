@@ -1,8 +1,8 @@
-//! Faults and warnings of a definition, with their positions in the source.
+//! Errors and warnings of a definition, with their positions in the source.
 
 use std::fmt::Write as _;
 
-use quorate_api::definition::Fault;
+use quorate_api::definition::DefinitionError;
 
 use crate::format::Format;
 use crate::suggest::did_you_mean;
@@ -20,17 +20,17 @@ pub struct Span {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Severity {
     /// The definition is refused.
-    Fault,
+    Error,
     /// The definition is accepted, but probably has a mistake.
     Warning,
 }
 
-/// A fault (an error) or a warning about the source of a definition.
+/// An error or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Diagnostic {
     /// Whether this diagnostic is an error, which makes the definition invalid, or only a warning.
     pub severity: Severity,
-    /// The description of the fault or the warning.
+    /// The description of the error or the warning.
     pub message: String,
     /// Advice on how to correct the definition.
     pub hint: Option<String>,
@@ -58,7 +58,7 @@ impl Diagnostic {
     /// ```
     pub fn render(&self, file: &str, source: &str) -> String {
         let word = match self.severity {
-            Severity::Fault => "error",
+            Severity::Error => "error",
             Severity::Warning => "warning",
         };
         let number = self.line.to_string();
@@ -85,8 +85,8 @@ impl Diagnostic {
     }
 
     /// The diagnostic in the form of the HTTP interface, with the rendered text.
-    pub fn fault(&self, file: &str, source: &str) -> Fault {
-        Fault {
+    pub fn error(&self, file: &str, source: &str) -> DefinitionError {
+        DefinitionError {
             line: self.line as u64,
             column: self.column as u64,
             path: self.path.clone(),
@@ -108,15 +108,15 @@ fn window(line: &str, column: usize) -> (String, usize) {
 /// The maximum length of a source line in a diagnostic, in characters.
 const MAX_LINE_CHARS: usize = 160;
 
-/// Collects the faults and warnings of one source. `finish` converts their byte positions into lines and columns.
+/// Collects the errors and warnings of one source. `finish` converts their byte positions into lines and columns.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) format: Format,
-    faults: Findings,
+    errors: Findings,
     warnings: Findings,
 }
 
-/// A list of faults or of warnings. It stores the first [`MAX_DIAGNOSTICS`] items and only counts the rest.
+/// A list of errors or of warnings. It stores the first [`MAX_DIAGNOSTICS`] items and only counts the rest.
 #[derive(Debug, Default)]
 struct Findings {
     kept: Vec<Finding>,
@@ -131,16 +131,16 @@ struct Finding {
     hint: Option<String>,
 }
 
-/// The maximum number of faults, and of warnings, that a check reports.
+/// The maximum number of errors, and of warnings, that a check reports.
 const MAX_DIAGNOSTICS: usize = 100;
 
 impl Report {
     pub(crate) fn new(format: Format) -> Report {
-        Report { format, faults: Findings::default(), warnings: Findings::default() }
+        Report { format, errors: Findings::default(), warnings: Findings::default() }
     }
 
-    pub(crate) fn fault(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
-        self.faults.add(span, path, message, hint);
+    pub(crate) fn error(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
+        self.errors.add(span, path, message, hint);
     }
 
     pub(crate) fn warning(
@@ -154,17 +154,17 @@ impl Report {
     }
 
     pub(crate) fn has_faults(&self) -> bool {
-        !self.faults.kept.is_empty()
+        !self.errors.kept.is_empty()
     }
 
-    /// Builds a "did you mean" hint for the misspelt `word`. Returns `None` once `MAX_DIAGNOSTICS` faults were reported, because comparing thousands
+    /// Builds a "did you mean" hint for the misspelt `word`. Returns `None` once `MAX_DIAGNOSTICS` errors were reported, because comparing thousands
     /// of wrong names with all valid names would take minutes.
     pub(crate) fn suggestion<'a>(
         &self,
         word: &str,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Option<String> {
-        if self.faults.kept.len() >= MAX_DIAGNOSTICS {
+        if self.errors.kept.len() >= MAX_DIAGNOSTICS {
             return None;
         }
         did_you_mean(word, names).map(|name| format!("did you mean {name:?}?"))
@@ -173,13 +173,13 @@ impl Report {
     /// Returns the first error found in the definition, as `path: message`. The path names the faulty key, as in `states.Running.on.stop`. An error
     /// without a key has only the message.
     pub(crate) fn first_fault(&self) -> Option<String> {
-        let Finding { path, message, .. } = self.faults.kept.first()?;
+        let Finding { path, message, .. } = self.errors.kept.first()?;
         Some(if path.is_empty() { message.clone() } else { format!("{path}: {message}") })
     }
 
-    /// The faults and the warnings, in the order of the source.
+    /// The errors and the warnings, in the order of the source.
     pub(crate) fn finish(self, source: &str) -> (Vec<Diagnostic>, Vec<Diagnostic>) {
-        (self.faults.finish(Severity::Fault, source), self.warnings.finish(Severity::Warning, source))
+        (self.errors.finish(Severity::Error, source), self.warnings.finish(Severity::Warning, source))
     }
 }
 

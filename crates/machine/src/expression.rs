@@ -123,7 +123,7 @@ impl ExpressionFault {
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NoValue {
     pub(crate) at: usize,
-    pub(crate) fault: ExpressionFault,
+    pub(crate) error: ExpressionFault,
 }
 
 impl Expression {
@@ -178,14 +178,14 @@ impl Evaluation<'_> {
     fn value(&self, node: &Node) -> Result<Data, NoValue> {
         let value = self.any_value(node)?;
         if value == Data::Null && !matches!(node.what, Operation::Value(_)) {
-            return Err(NoValue { at: node.at, fault: ExpressionFault::Null });
+            return Err(NoValue { at: node.at, error: ExpressionFault::Null });
         }
         Ok(value)
     }
 
     /// Evaluates the expression `node`. Returns null if `node` is an optional field that is not set.
     fn any_value(&self, node: &Node) -> Result<Data, NoValue> {
-        let fail = |fault| NoValue { at: node.at, fault };
+        let fail = |error| NoValue { at: node.at, error };
         self.pay(1, node)?;
         Ok(match &node.what {
             Operation::Value(value) => value.clone(),
@@ -226,7 +226,7 @@ impl Evaluation<'_> {
         reason = "each operator has the operands that its type check permits"
     )]
     fn binary(&self, node: &Node, operator: Binary, operands: &[Node; 2]) -> Result<Data, NoValue> {
-        let fail = |fault| NoValue { at: node.at, fault };
+        let fail = |error| NoValue { at: node.at, error };
         let [left, right] = operands;
         match operator {
             Binary::Or => return Ok(Data::Bool(self.truth(left)? || self.truth(right)?)),
@@ -299,7 +299,7 @@ impl Evaluation<'_> {
     }
 
     fn pay(&self, cost: usize, node: &Node) -> Result<(), NoValue> {
-        let fail = NoValue { at: node.at, fault: ExpressionFault::Cost };
+        let fail = NoValue { at: node.at, error: ExpressionFault::Cost };
         if self.scope.meter.charge_expression(cost) { Ok(()) } else { Err(fail) }
     }
 }

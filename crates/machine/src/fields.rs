@@ -77,17 +77,17 @@ pub struct Misfit {
     /// The name of the field.
     pub field: String,
     /// The reason why the value is invalid.
-    pub fault: FieldFault,
+    pub error: FieldFault,
     /// A detail for the error message. For a known field: its declared type or limit. For an unknown field: the most similar declared name.
     pub wanted: Option<String>,
 }
 
 impl std::fmt::Display for Misfit {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Misfit { fault, wanted, .. } = self;
-        write!(out, "{fault}")?;
+        let Misfit { error, wanted, .. } = self;
+        write!(out, "{error}")?;
         let Some(wanted) = wanted else { return Ok(()) };
-        match fault {
+        match error {
             FieldFault::Missing => write!(out, ": {wanted}"),
             FieldFault::Type => write!(out, ", which is {wanted}"),
             FieldFault::Unknown => write!(out, "; did you mean {wanted:?}?"),
@@ -101,16 +101,16 @@ impl std::fmt::Display for Misfit {
 
 impl Field {
     /// Builds the error for an invalid value, including the type or the limit that the field declares.
-    pub(crate) fn misfit(&self, fault: FieldFault) -> Misfit {
+    pub(crate) fn misfit(&self, error: FieldFault) -> Misfit {
         let digits = |limit: i64| limit.to_string();
-        let wanted = match fault {
+        let wanted = match error {
             FieldFault::Missing | FieldFault::Type => Some(self.kind.name().to_owned()),
             FieldFault::TooSmall => self.min.map(digits),
             FieldFault::TooLarge => self.max.map(digits),
             FieldFault::TooLong => Some(digits(self.max_length.unwrap_or(MAX_LENGTH))),
             FieldFault::Unknown | FieldFault::TooMuch => None,
         };
-        Misfit { field: self.name.clone(), fault, wanted }
+        Misfit { field: self.name.clone(), error, wanted }
     }
 
     /// Checks a value against the type and the bounds of the field.
@@ -165,7 +165,7 @@ pub(crate) fn parse_object(text: Option<&str>, meter: &Meter) -> Result<Object, 
     let Some(text) = text else { return Ok(Object::new()) };
     meter.charge(text.len() / JSON_BYTES_PER_UNIT);
     // This error is only a fallback: `Command::check` has already verified that the text is a JSON object.
-    let no_object = |_| Misfit { field: String::new(), fault: FieldFault::Type, wanted: None };
+    let no_object = |_| Misfit { field: String::new(), error: FieldFault::Type, wanted: None };
     let object: Map<String, serde_json::Value> = serde_json::from_str(text).map_err(no_object)?;
     Ok(object.into_iter().map(|(name, value)| (name, Data::from_json(&value))).collect())
 }
@@ -182,7 +182,7 @@ pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> R
         meter.charge(SUGGESTION_COST * fields.len());
         let close = did_you_mean(unknown, fields.iter().map(|field| field.name.as_str()));
         let (field, wanted) = (unknown.chars().take(MAX_NAME_CHARS).collect(), close.map(str::to_owned));
-        return Err(Misfit { field, fault: FieldFault::Unknown, wanted });
+        return Err(Misfit { field, error: FieldFault::Unknown, wanted });
     }
     let value = |field: &Field| {
         let value = match object.get(&field.name) {
@@ -190,7 +190,7 @@ pub(crate) fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> R
             None => field.default.clone().ok_or_else(|| field.misfit(FieldFault::Missing))?,
         };
         meter.charge(value.check_cost());
-        field.check(&value).map_err(|fault| field.misfit(fault))?;
+        field.check(&value).map_err(|error| field.misfit(error))?;
         Ok(value)
     };
     let values = fields.iter().map(value).collect::<Result<Vec<_>, _>>()?;
@@ -230,7 +230,7 @@ pub(crate) fn read(found: &Member, path: &str, report: &mut Report) -> Vec<Field
     let Some(members) = object(&found.item, path, report) else { return Vec::new() };
     if members.len() > MAX_FIELDS {
         let message = format!("there are {} fields, the limit is {MAX_FIELDS}", members.len());
-        report.fault(found.key_span, path, message, None);
+        report.error(found.key_span, path, message, None);
         return Vec::new();
     }
     let mut fields: Vec<Field> =
@@ -249,13 +249,13 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
     {
         let hint =
             Some("use ASCII letters, digits and `_`, at most 64, and no digit at the front".to_owned());
-        report.fault(found.key_span, path, "expressions cannot name this field", hint);
+        report.error(found.key_span, path, "expressions cannot name this field", hint);
         return None;
     }
     let members = object(&found.item, path, report)?;
     check_keys(members, path, &FIELD_KEYS, report);
     let Some(written) = find(members, "type") else {
-        report.fault(found.key_span, path, "a field without `type`", Some(TYPES.to_owned()));
+        report.error(found.key_span, path, "a field without `type`", Some(TYPES.to_owned()));
         return None;
     };
     let kind = kind(members, written, path, report)?;
@@ -264,7 +264,7 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
         let path = join(path, key);
         match found.item.value {
             _ if !fits => {
-                report.fault(
+                report.error(
                     found.key_span,
                     &path,
                     format!("`{key}` does not apply to {}", kind.name()),
@@ -291,7 +291,7 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
         && !(1..=MAX_LENGTH).contains(&length)
     {
         let message = format!("`maxLength` is between 1 and {MAX_LENGTH}");
-        report.fault(found.item.span, &join(path, "maxLength"), message, None);
+        report.error(found.item.span, &join(path, "maxLength"), message, None);
     }
     let mut field = Field { name: name.to_owned(), kind, default: None, min, max, max_length };
     default(members, path, &mut field, report);
@@ -304,15 +304,15 @@ fn default(members: &[Member], path: &str, field: &mut Field, report: &mut Repor
     if let Some(found) = find(members, "default") {
         let path = join(path, "default");
         let default = data_of(&found.item.value).filter(|data| *data != Data::Null);
-        let fault = match &default {
+        let error = match &default {
             Some(default) => field.check(default).err(),
             None => Some(FieldFault::Type),
         };
-        match fault {
+        match error {
             _ if optional => {
-                report.fault(found.key_span, &path, "an optional field cannot have a default", None)
+                report.error(found.key_span, &path, "an optional field cannot have a default", None)
             }
-            Some(fault) => report.fault(found.item.span, &path, format!("the default {fault}"), None),
+            Some(error) => report.error(found.item.span, &path, format!("the default {error}"), None),
             None => {}
         }
         field.default = default;
@@ -329,7 +329,7 @@ fn kind(members: &[Member], written: &Member, path: &str, report: &mut Report) -
         if kind.is_none() {
             let close = did_you_mean(name, known.iter().map(|(name, _)| *name));
             let hint = close.map_or_else(|| TYPES.to_owned(), |close| format!("did you mean {close:?}?"));
-            report.fault(found.item.span, &path, format!("unknown type {name:?}"), Some(hint));
+            report.error(found.item.span, &path, format!("unknown type {name:?}"), Some(hint));
         }
         kind
     };
@@ -340,11 +340,11 @@ fn kind(members: &[Member], written: &Member, path: &str, report: &mut Report) -
         (Type::Empty, Some(items)) => named(items, "items", &SINGLE[..3], report)?.list(),
         (Type::Empty, None) => {
             let hint = Some("write `items = \"string\"`, \"int\" or \"bool\"".to_owned());
-            report.fault(written.item.span, path, "a list without `items`", hint);
+            report.error(written.item.span, path, "a list without `items`", hint);
             None
         }
         (_, Some(items)) => {
-            report.fault(items.key_span, &join(path, "items"), "only a list has `items`", None);
+            report.error(items.key_span, &join(path, "items"), "only a list has `items`", None);
             None
         }
         (kind, None) => Some(kind),

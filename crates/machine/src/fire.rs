@@ -283,7 +283,7 @@ fn permit(
             let event = definition.event_name(event).to_owned();
             Err(Reason::GuardFalse { event, guard: guard.text.to_string() })
         }
-        Err(fault) => Err(Reason::no_value(guard, fault)),
+        Err(error) => Err(Reason::no_value(guard, error)),
     }
 }
 
@@ -333,10 +333,10 @@ fn assign(
     let mut context = subject.context.to_vec();
     subject.meter.charge(context.len() / ITEMS_PER_UNIT + fields::size_cost(&context));
     for (place, value) in &transition.assign {
-        let value = value.optional_value(scope).map_err(|fault| Reason::no_value(value, fault))?;
+        let value = value.optional_value(scope).map_err(|error| Reason::no_value(value, error))?;
         let field = &definition.context()[*place];
         subject.meter.charge(value.check_cost());
-        field.check(&value).map_err(|fault| invalid(field.misfit(fault)))?;
+        field.check(&value).map_err(|error| invalid(field.misfit(error)))?;
         context[*place] = value;
     }
     check_size(definition.context(), &context).map_or(Ok(Some(context)), |misfit| Err(invalid(misfit)))
@@ -366,7 +366,7 @@ pub(crate) fn deadline(definition: &Definition, subject: &Subject<'_>) -> Result
         Some((TimeLimit::Fixed(limit_ms), _)) => *limit_ms,
         Some((TimeLimit::Computed(limit), _)) => {
             let scope = scope(definition, subject, &[]);
-            match limit.value(&scope).map_err(|fault| Reason::no_value(limit, fault))? {
+            match limit.value(&scope).map_err(|error| Reason::no_value(limit, error))? {
                 Data::Int(limit_ms) => u64::try_from(limit_ms).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS),
                 Data::Null | Data::Bool(_) | Data::Text(_) | Data::List(_) => {
                     unreachable!("the type was checked")

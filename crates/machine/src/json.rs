@@ -6,7 +6,7 @@ use crate::value::{Item, MAX_DEPTH, Member, Trail, Value};
 use crate::wording::shown;
 
 /// Parses one JSON value; `None` after a syntax error.
-/// Duplicate keys and numbers other than 64-bit integers are reported as faults too, but they do not stop the parser.
+/// Duplicate keys and numbers other than 64-bit integers are reported as errors too, but they do not stop the parser.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     let mut reader = Reader { source, at: 0, trail: Trail::default(), report };
     if source.starts_with('\u{feff}') {
@@ -15,7 +15,7 @@ pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     match reader.document() {
         Ok(item) => Some(item),
         Err(Stop { span, message, hint }) => {
-            reader.report.fault(span, &reader.trail.to_string(), message, hint.map(str::to_owned));
+            reader.report.error(span, &reader.trail.to_string(), message, hint.map(str::to_owned));
             None
         }
     }
@@ -90,7 +90,7 @@ impl Reader<'_, '_> {
             if seen.insert(key.clone()) {
                 members.push(Member { key, key_span, item });
             } else {
-                self.report.fault(
+                self.report.error(
                     key_span,
                     &self.trail.to_string(),
                     format!("duplicate key {}", shown(&key)),
@@ -233,7 +233,7 @@ impl Reader<'_, '_> {
         }
         let hint = Some("write other numbers as strings".to_owned());
         let span = Span { start, end: self.at };
-        self.report.fault(span, &self.trail.to_string(), "this number is not a 64-bit integer", hint);
+        self.report.error(span, &self.trail.to_string(), "this number is not a 64-bit integer", hint);
         Ok(Value::Faulty)
     }
 

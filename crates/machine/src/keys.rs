@@ -130,7 +130,7 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         if keys.unsupported.contains(&key) {
             let message = format!("`{key}` is not supported by this version");
             let hint = Some("remove it, or keep it under `meta`, where any content is allowed".to_owned());
-            report.fault(member.key_span, &path, message, hint);
+            report.error(member.key_span, &path, message, hint);
             continue;
         }
         let other_name =
@@ -138,7 +138,7 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         let close = other_name.map(|(_, ours)| format!("did you mean {ours:?}?"));
         let close = close.or_else(|| report.suggestion(key, keys.known.iter().copied()));
         let hint = close.unwrap_or_else(|| format!("{} has {}", keys.what, list(keys.known)));
-        report.fault(member.key_span, &path, format!("unknown key {}", shown(key)), Some(hint));
+        report.error(member.key_span, &path, format!("unknown key {}", shown(key)), Some(hint));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Helpers to read keys and values from the parsed source of a definition. A value of the wrong type is reported as a fault.
+//! Helpers to read keys and values from the parsed source of a definition. A value of the wrong type is reported as an error.
 
 use crate::diagnostic::Report;
 use crate::value::{Item, Member, Value, object_word};
@@ -25,7 +25,7 @@ pub(crate) fn string<'a>(item: &'a Item, path: &str, report: &mut Report) -> Opt
 
 pub(crate) fn wrong_kind(item: &Item, path: &str, wanted: &str, report: &mut Report) {
     if item.value != Value::Faulty {
-        report.fault(
+        report.error(
             item.span,
             path,
             format!("expected {wanted}, found {}", item.value.kind(report.format)),

@@ -41,7 +41,7 @@ impl States<'_, '_> {
             Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
             _ => {
                 let hint = Some("write the number of the older version, as in `from = 1`".to_owned());
-                self.report.fault(found.key_span, "migrate", "a migration needs `from`", hint);
+                self.report.error(found.key_span, "migrate", "a migration needs `from`", hint);
                 return None;
             }
         };
@@ -117,21 +117,21 @@ impl Registry {
         let (shortcuts, meter) = (found.shortcuts(), Meter::default());
         let row = |(version, state): (u64, StateId)| {
             let old = &found.versions[&version];
-            let (mut name, mut fault, mut before) = (old.state_name(state), None, old);
+            let (mut name, mut error, mut before) = (old.state_name(state), None, old);
             for next in found.way(&shortcuts, version) {
                 name = next.counterpart(before, name);
-                fault = fault.or_else(|| next.obstacle(before, name));
+                error = error.or_else(|| next.obstacle(before, name));
                 before = next;
             }
-            let to = fault.is_none().then(|| name.to_owned());
-            let fault =
-                fault.or_else(|| self.try_to_move(found, &shortcuts, (version, state), now_ms, &meter));
+            let to = error.is_none().then(|| name.to_owned());
+            let error =
+                error.or_else(|| self.try_to_move(found, &shortcuts, (version, state), now_ms, &meter));
             MigrationRow {
                 version,
                 state: old.state_name(state).to_owned(),
                 to,
                 instances: found.counts[&version][usize::from(state.0)],
-                fault,
+                error,
             }
         };
         let rows = found.old_places().into_iter().map(row).collect();
@@ -175,7 +175,7 @@ impl Registry {
         after: Option<&str>,
         meter: &Meter,
     ) -> Reply {
-        let Some(machine) = self.machines.get(name) else { return self.unknown_machine(context, name) };
+        let Some(machine) = self.machines.get(name) else { return self.machine_not_found(context, name) };
         let (name, latest, shortcuts) =
             (machine.latest().shared_name(), machine.latest().version(), machine.shortcuts());
         meter.charge(VERSION_COST * machine.versions.len());
@@ -334,7 +334,7 @@ impl Definition {
             readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
         let scope = Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
         let value = |(place, field): (usize, &Field)| {
-            let misfit = |fault| Reason::Value { of: ValueOf::Migration, misfit: field.misfit(fault) };
+            let misfit = |error| Reason::Value { of: ValueOf::Migration, misfit: field.misfit(error) };
             let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == place) else {
                 let place = fields::position(old.context(), &field.name);
                 let place = place.filter(|place| old.context()[*place].kind == field.kind);
@@ -345,7 +345,7 @@ impl Definition {
                 }
                 return value_of(field).ok_or_else(|| misfit(FieldFault::Missing));
             };
-            let value = value.optional_value(&scope).map_err(|fault| Reason::no_value(value, fault))?;
+            let value = value.optional_value(&scope).map_err(|error| Reason::no_value(value, error))?;
             meter.charge(value.check_cost());
             field.check(&value).map_err(misfit)?;
             Ok(value)

@@ -1,4 +1,4 @@
-//! Parses and checks a definition in TOML or JSON. It reports all faults and warnings, not only the first one.
+//! Parses and checks a definition in TOML or JSON. It reports all errors and warnings, not only the first one.
 
 use std::sync::Arc;
 
@@ -14,34 +14,34 @@ pub const MAX_SOURCE_BYTES: usize = 1024 * 1024;
 /// The result of parsing and checking a definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checked {
-    /// The parsed definition. `None` if and only if parsing or validation found errors, which are listed in `faults`.
+    /// The parsed definition. `None` if and only if parsing or validation found errors, which are listed in `errors`.
     pub definition: Option<Arc<Definition>>,
     /// The errors found in the definition, sorted by their position in its text.
-    pub faults: Vec<Diagnostic>,
+    pub errors: Vec<Diagnostic>,
     /// The warnings, in the order of the source.
     pub warnings: Vec<Diagnostic>,
 }
 
 impl Checked {
-    /// Treats all warnings as errors: moves them from `warnings` to `faults`.
+    /// Treats all warnings as errors: moves them from `warnings` to `errors`.
     #[must_use]
     pub fn strict(mut self) -> Checked {
         let warnings = self.warnings.drain(..);
-        self.faults.extend(warnings.map(|warning| Diagnostic { severity: Severity::Fault, ..warning }));
-        self.faults.sort_by_key(|fault| fault.span.start);
-        if !self.faults.is_empty() {
+        self.errors.extend(warnings.map(|warning| Diagnostic { severity: Severity::Error, ..warning }));
+        self.errors.sort_by_key(|error| error.span.start);
+        if !self.errors.is_empty() {
             self.definition = None;
         }
         self
     }
 }
 
-/// Parses and checks a definition. A text longer than [`MAX_SOURCE_BYTES`] is not parsed, and is reported as a single fault.
+/// Parses and checks a definition. A text longer than [`MAX_SOURCE_BYTES`] is not parsed, and is reported as a single error.
 pub fn parse(text: &str, format: Format) -> Checked {
     let mut report = Report::new(format);
     if text.len() > MAX_SOURCE_BYTES {
         let message = format!("the definition has {} bytes, the limit is {MAX_SOURCE_BYTES}", text.len());
-        report.fault(Span::default(), "", message, None);
+        report.error(Span::default(), "", message, None);
         return finish(None, report, text);
     }
     let root = match format {
@@ -59,7 +59,7 @@ pub fn parse(text: &str, format: Format) -> Checked {
     finish(definition, report, text)
 }
 
-/// Parses and checks a definition. Invalid UTF-8 is reported as a single fault.
+/// Parses and checks a definition. Invalid UTF-8 is reported as a single error.
 pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
     match std::str::from_utf8(bytes) {
         Ok(text) => parse(text, format),
@@ -68,13 +68,13 @@ pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
             let valid = bytes.get(..error.valid_up_to()).and_then(|valid| std::str::from_utf8(valid).ok());
             let valid = valid.unwrap_or("");
             let span = Span { start: valid.len(), end: valid.len() };
-            report.fault(span, "", "the text is not UTF-8", None);
+            report.error(span, "", "the text is not UTF-8", None);
             finish(None, report, valid)
         }
     }
 }
 
 fn finish(definition: Option<Arc<Definition>>, report: Report, source: &str) -> Checked {
-    let (faults, warnings) = report.finish(source);
-    Checked { definition, faults, warnings }
+    let (errors, warnings) = report.finish(source);
+    Checked { definition, errors, warnings }
 }

@@ -192,7 +192,7 @@ impl Principals {
             AccessChange::Key { name, key } => match self.0.get(&name) {
                 None => TableOutcome::Unknown,
                 Some(principal) if principal.key == key => TableOutcome::Done,
-                Some(principal) if principal.key.is_some() && key.is_some() => TableOutcome::Exists,
+                Some(principal) if principal.key.is_some() && key.is_some() => TableOutcome::AlreadyExists,
                 Some(_) => {
                     Arc::make_mut(&mut self.0).entry(name).and_modify(|principal| principal.key = key);
                     TableOutcome::Done
@@ -206,8 +206,8 @@ impl Principals {
                     {
                         TableOutcome::Done
                     }
-                    Some(_) => TableOutcome::Exists,
-                    None if token_used => TableOutcome::Exists,
+                    Some(_) => TableOutcome::AlreadyExists,
+                    None if token_used => TableOutcome::AlreadyExists,
                     None if self.len() >= max_principals => {
                         TableOutcome::LimitReached { max_len: max_principals }
                     }

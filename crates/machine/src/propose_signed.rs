@@ -26,7 +26,7 @@ impl Registry {
         };
         let public_key = match self.examine(context, &signed, &statement) {
             Ok(public_key) => public_key,
-            Err(fault) => return reject(context, Reason::Signature(fault), None),
+            Err(error) => return reject(context, Reason::Signature(error), None),
         };
         let signed = Some(Signed { proposal: signed, public_key });
         let Statement { by, mut proposal, .. } = statement;

@@ -41,7 +41,7 @@ pub enum QueryError {
     Gone,
     /// No machine has this name.
     #[error("no machine is called {machine:?}{}", hint(.suggestion.as_ref()))]
-    UnknownMachine {
+    MachineNotFound {
         /// The requested machine name.
         machine: String,
         /// An existing machine name that is similar to the requested name, for a "did you mean" hint.
@@ -59,7 +59,7 @@ pub enum QueryError {
     },
     /// The machine has no instance with this id.
     #[error("machine {machine:?} has no instance {id:?}")]
-    UnknownInstance {
+    InstanceNotFound {
         /// The name of the machine.
         machine: String,
         /// The id of the instance.
@@ -339,7 +339,7 @@ impl Registry {
     }
 
     pub(crate) fn machine(&self, name: &str) -> Result<&Machine, QueryError> {
-        self.machines.get(name).ok_or_else(|| QueryError::UnknownMachine {
+        self.machines.get(name).ok_or_else(|| QueryError::MachineNotFound {
             machine: name.to_owned(),
             suggestion: self.suggest_machine(name).map(str::to_owned),
         })
@@ -349,7 +349,7 @@ impl Registry {
         let found = self.machine(machine)?;
         match found.instances.get(id) {
             Some(instance) => Ok((found, instance)),
-            None => Err(QueryError::UnknownInstance { machine: machine.to_owned(), id: id.to_owned() }),
+            None => Err(QueryError::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() }),
         }
     }
 }

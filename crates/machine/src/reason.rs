@@ -18,21 +18,21 @@ use crate::wording::shown;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reason {
     /// No machine has this name.
-    UnknownMachine {
+    MachineNotFound {
         /// The requested machine name.
         machine: String,
         /// An existing machine name that is similar to the requested name, for a "did you mean" hint.
         close: Option<String>,
     },
     /// The machine has no instance with this id.
-    UnknownInstance {
+    InstanceNotFound {
         /// The name of the machine.
         machine: String,
         /// The id of the instance.
         id: String,
     },
     /// An instance with this id exists already.
-    Exists {
+    AlreadyExists {
         /// The id of the instance.
         id: String,
     },
@@ -121,7 +121,7 @@ pub enum Reason {
         /// The byte offset of the failed operation in the expression.
         at: u64,
         /// The reason why the evaluation failed.
-        fault: ExpressionFault,
+        error: ExpressionFault,
     },
     /// The `where` expression of a `Take` command is invalid.
     Condition {
@@ -187,16 +187,16 @@ impl Reason {
     }
 
     /// The rejection for an expression whose evaluation failed.
-    pub(crate) fn no_value(expression: &Expression, NoValue { at, fault }: NoValue) -> Reason {
-        Reason::Expression { text: expression.text.to_string(), at: at as u64, fault }
+    pub(crate) fn no_value(expression: &Expression, NoValue { at, error }: NoValue) -> Reason {
+        Reason::Expression { text: expression.text.to_string(), at: at as u64, error }
     }
 
     /// The rejection code that clients see for this reason.
     pub fn code(&self) -> RejectionCode {
         match self {
-            Reason::UnknownMachine { .. } => RejectionCode::UnknownMachine,
-            Reason::UnknownInstance { .. } => RejectionCode::UnknownInstance,
-            Reason::Exists { .. } => RejectionCode::Exists,
+            Reason::MachineNotFound { .. } => RejectionCode::MachineNotFound,
+            Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
+            Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
             Reason::Full { .. } | Reason::Heavy { .. } | Reason::Crowded { .. } => {
                 RejectionCode::LimitReached
             }
@@ -214,7 +214,7 @@ impl Reason {
             }
             Reason::Value { .. } | Reason::Condition { .. } => RejectionCode::PayloadInvalid,
             Reason::NotFinal { .. } | Reason::InUse { .. } => RejectionCode::Conflict,
-            Reason::Expression { fault: ExpressionFault::Cost, .. } | Reason::OverBudget => {
+            Reason::Expression { error: ExpressionFault::Cost, .. } | Reason::OverBudget => {
                 RejectionCode::CostExceeded
             }
             Reason::GuardFalse { .. } | Reason::Expression { .. } => RejectionCode::GuardFailed,
@@ -225,13 +225,13 @@ impl Reason {
     /// The human-readable message of the rejection.
     pub fn detail(&self) -> String {
         match self {
-            Reason::UnknownMachine { machine, close } => {
+            Reason::MachineNotFound { machine, close } => {
                 format!("no machine is called {}{}", shown(machine), hint(close.as_deref()))
             }
-            Reason::UnknownInstance { machine, id } => {
+            Reason::InstanceNotFound { machine, id } => {
                 format!("machine {machine:?} has no instance {}", shown(id))
             }
-            Reason::Exists { id } => format!("instance {} exists already", shown(id)),
+            Reason::AlreadyExists { id } => format!("instance {} exists already", shown(id)),
             Reason::Full { instances, max_instances } => {
                 format!("the cluster has {}, the limit is {max_instances}", counted(*instances))
             }
@@ -249,7 +249,7 @@ impl Reason {
             }
             Reason::Malformed => "the command is invalid: it was not checked before it was proposed".into(),
             Reason::TooLarge => "the command is too large: it was not checked before it was proposed".into(),
-            Reason::Signature(fault) => fault.to_string(),
+            Reason::Signature(error) => error.to_string(),
             Reason::Value { of, misfit } => match of {
                 ValueOf::Context => format!("the field {} of the context {misfit}", shown(&misfit.field)),
                 ValueOf::Payload => format!("the field {} of the data {misfit}", shown(&misfit.field)),
@@ -274,8 +274,8 @@ impl Reason {
             }
             Reason::Role { event, roles } => format!("event {event:?} needs one of the roles {roles}"),
             Reason::GuardFalse { event, guard } => format!("the guard of event {event:?} is false: {guard}"),
-            Reason::Expression { text, at, fault } => {
-                format!("{fault}, at character {} of {}", at + 1, shown(text))
+            Reason::Expression { text, at, error } => {
+                format!("{error}, at character {} of {}", at + 1, shown(text))
             }
             Reason::OverBudget => {
                 "the command takes too much work: it tries too many events, instances or versions".to_owned()
@@ -288,9 +288,9 @@ impl Reason {
     pub(crate) fn encode(&self, writer: &mut Writer<'_>) {
         writer.bytes(3, &[self.code().number()]);
         match self {
-            Reason::UnknownMachine { machine, close } => put(writer, 0, [Some(machine), close.as_ref()]),
-            Reason::UnknownInstance { machine, id } => put(writer, 1, [Some(machine), Some(id)]),
-            Reason::Exists { id } => put(writer, 2, [Some(id), None]),
+            Reason::MachineNotFound { machine, close } => put(writer, 0, [Some(machine), close.as_ref()]),
+            Reason::InstanceNotFound { machine, id } => put(writer, 1, [Some(machine), Some(id)]),
+            Reason::AlreadyExists { id } => put(writer, 2, [Some(id), None]),
             Reason::Full { instances, max_instances } => {
                 put(writer, 3, [None, None]).number(11, *instances).number(12, *max_instances)
             }
@@ -309,10 +309,10 @@ impl Reason {
             Reason::Malformed => put(writer, 10, [None, None]),
             Reason::TooLarge => put(writer, 11, [None, None]),
             Reason::Other(_) => put(writer, 12, [None, None]),
-            Reason::Signature(fault) => put(writer, 13, [None, None]).number(11, *fault as u64),
-            Reason::Value { of, misfit: Misfit { field, fault, wanted } } => {
+            Reason::Signature(error) => put(writer, 13, [None, None]).number(11, *error as u64),
+            Reason::Value { of, misfit: Misfit { field, error, wanted } } => {
                 let writer = put(writer, 14, [Some(field), wanted.as_ref()]);
-                writer.number(11, *of as u64).number(12, *fault as u64)
+                writer.number(11, *of as u64).number(12, *error as u64)
             }
             Reason::Heavy { bytes, max_bytes } => {
                 put(writer, 21, [None, None]).number(11, *bytes).number(12, *max_bytes)
@@ -326,8 +326,8 @@ impl Reason {
             }
             Reason::Role { event, roles } => put(writer, 15, [Some(event), Some(roles)]),
             Reason::GuardFalse { event, guard } => put(writer, 16, [Some(event), Some(guard)]),
-            Reason::Expression { text, at, fault } => {
-                put(writer, 17, [Some(text), None]).number(11, *at).number(12, *fault as u64)
+            Reason::Expression { text, at, error } => {
+                put(writer, 17, [Some(text), None]).number(11, *at).number(12, *error as u64)
             }
         };
     }
@@ -340,9 +340,9 @@ impl Reason {
         };
         let code = code.ok_or_else(|| fail("a rejection that is not known to this version"))?;
         let reason = match fields.number(4)? {
-            0 => Reason::UnknownMachine { machine: fields.string(9)?, close: fields.optional_string(10)? },
-            1 => Reason::UnknownInstance { machine: fields.string(9)?, id: fields.string(10)? },
-            2 => Reason::Exists { id: fields.string(9)? },
+            0 => Reason::MachineNotFound { machine: fields.string(9)?, close: fields.optional_string(10)? },
+            1 => Reason::InstanceNotFound { machine: fields.string(9)?, id: fields.string(10)? },
+            2 => Reason::AlreadyExists { id: fields.string(9)? },
             3 => Reason::Full { instances: fields.number(11)?, max_instances: fields.number(12)? },
             4 => Reason::UnknownEvent { event: fields.string(9)?, close: fields.optional_string(10)? },
             5 => Reason::NotHandled { state: fields.string(9)?, event: fields.string(10)? },
@@ -363,7 +363,7 @@ impl Reason {
                 of: numbered(&ValueOf::ALL, fields.number(11)?)?,
                 misfit: Misfit {
                     field: fields.string(9)?,
-                    fault: numbered(&FieldFault::ALL, fields.number(12)?)?,
+                    error: numbered(&FieldFault::ALL, fields.number(12)?)?,
                     wanted: fields.optional_string(10)?,
                 },
             },
@@ -372,7 +372,7 @@ impl Reason {
             17 => Reason::Expression {
                 text: fields.string(9)?,
                 at: fields.number(11)?,
-                fault: numbered(&ExpressionFault::ALL, fields.number(12)?)?,
+                error: numbered(&ExpressionFault::ALL, fields.number(12)?)?,
             },
             18 => Reason::Condition { what: fields.string(9)? },
             19 => Reason::NotFinal { state: fields.string(9)? },

@@ -155,11 +155,11 @@ impl Registry {
         let (instances, max_instances) = (self.instances, self.limits.max_instances);
         let (bytes, max_bytes) = (self.bytes(), self.limits.max_bytes);
         let Some(machine) = self.machines.get(name.as_str()) else {
-            return self.unknown_machine(context, &name);
+            return self.machine_not_found(context, &name);
         };
         if let Some(instance) = machine.instances.get(id.as_str()) {
             let instance = state_of(machine.definition_of(instance), instance);
-            return reject(context, Reason::Exists { id }, Some(instance));
+            return reject(context, Reason::AlreadyExists { id }, Some(instance));
         }
         if instances >= self.limits.with_reserve(max_instances, machine.total()) {
             return reject(context, Reason::Full { instances, max_instances }, None);
@@ -201,11 +201,11 @@ impl Registry {
         self.time_out(context, &proposal.machine, &proposal.id, meter);
         meter.start_instance();
         let Some(machine) = self.machines.get(proposal.machine.as_str()) else {
-            return self.unknown_machine(context, &proposal.machine);
+            return self.machine_not_found(context, &proposal.machine);
         };
         let Some(instance) = machine.instances.get(proposal.id.as_str()) else {
             let Proposal { machine, id, .. } = proposal;
-            return reject(context, Reason::UnknownInstance { machine, id }, None);
+            return reject(context, Reason::InstanceNotFound { machine, id }, None);
         };
         let Proposal { id, wish, data, expect, roles, .. } = proposal;
         let definition = Arc::clone(machine.definition_of(instance));
@@ -435,9 +435,9 @@ impl Registry {
         Reply::Table(TableChanged { outcome, index, term })
     }
 
-    pub(crate) fn unknown_machine(&self, context: &Context, name: &str) -> Reply {
+    pub(crate) fn machine_not_found(&self, context: &Context, name: &str) -> Reply {
         let close = self.suggest_machine(name).map(str::to_owned);
-        reject(context, Reason::UnknownMachine { machine: name.to_owned(), close }, None)
+        reject(context, Reason::MachineNotFound { machine: name.to_owned(), close }, None)
     }
 
     /// Suggests an existing machine name that is similar to `name`. Compares at most `MAX_SUGGESTIONS_FROM` names.

@@ -145,7 +145,7 @@ pub enum DefineOutcome {
         /// The hash that the registry computed from the definition's text.
         actual: Hash,
     },
-    /// The text is not a definition in canonical form. [`Definition::from_canonical_json`](crate::Definition::from_canonical_json) returns the fault.
+    /// The text is not a definition in canonical form. [`Definition::from_canonical_json`](crate::Definition::from_canonical_json) returns the error.
     Invalid,
     /// `migrate.states` renames a state that the older version does not have.
     UnknownOldState {
@@ -417,7 +417,7 @@ fn encode_access(changed: &TableChanged, out: &mut Vec<u8>) {
     writer.number(1, changed.index).number(2, changed.term);
     match changed.outcome {
         TableOutcome::Done => writer.number(3, 0),
-        TableOutcome::Exists => writer.number(3, 1),
+        TableOutcome::AlreadyExists => writer.number(3, 1),
         TableOutcome::Unknown => writer.number(3, 2),
         TableOutcome::LimitReached { max_len } => writer.number(3, 3).number(4, max_len as u64),
         TableOutcome::Invalid => writer.number(3, 4),
@@ -430,7 +430,7 @@ fn encode_access(changed: &TableChanged, out: &mut Vec<u8>) {
 fn decode_access(fields: &mut Fields<'_>, index: u64, term: u64) -> Result<TableChanged, DecodeError> {
     let outcome = match fields.number(3)? {
         0 => TableOutcome::Done,
-        1 => TableOutcome::Exists,
+        1 => TableOutcome::AlreadyExists,
         2 => TableOutcome::Unknown,
         3 => TableOutcome::LimitReached {
             max_len: usize::try_from(fields.number(4)?).map_err(|_| fail("a limit is too large"))?,

@@ -91,8 +91,8 @@ impl SignatureFault {
     ];
 
     pub(crate) fn from_number(number: u64) -> Result<SignatureFault, DecodeError> {
-        let known = SignatureFault::ALL.into_iter().find(|fault| *fault as u64 == number);
-        known.ok_or_else(|| fail(format!("fault {number} of a signature is not known to this version")))
+        let known = SignatureFault::ALL.into_iter().find(|error| *error as u64 == number);
+        known.ok_or_else(|| fail(format!("error {number} of a signature is not known to this version")))
     }
 }
 

@@ -316,7 +316,7 @@ impl Places<'_> {
         let fields = self.definition(version)?.context();
         let values = fields.iter().map(|field| {
             let value = Data::decode(&mut rest)?;
-            field.check(&value).map_err(|fault| fail(format!("ctx.{} {fault}", field.name)))?;
+            field.check(&value).map_err(|error| fail(format!("ctx.{} {error}", field.name)))?;
             Ok(value)
         });
         let values = values.collect::<Result<_, DecodeError>>()?;

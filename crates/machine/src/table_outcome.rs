@@ -6,7 +6,7 @@ pub enum TableOutcome {
     /// The command succeeded: the principal or webhook was changed as requested, or needed no change.
     Done,
     /// The name or the token of the new principal is already in use, or the principal already has a different public key.
-    Exists,
+    AlreadyExists,
     /// No principal or webhook has the requested name. Also returned if the leader reports delivery progress for a webhook, but an operator has
     /// meanwhile set a new delivery position.
     Unknown,

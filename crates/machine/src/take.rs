@@ -41,7 +41,7 @@ impl Registry {
     /// Applies the event to the oldest instance in the requested state that can accept it.
     pub(crate) fn take(&mut self, context: &Context, take: Take, meter: &Meter) -> Reply {
         let Some(machine) = self.machines.get(take.machine.as_str()) else {
-            return self.unknown_machine(context, &take.machine);
+            return self.machine_not_found(context, &take.machine);
         };
         let (actor, now_ms) = (context.actor.as_deref(), context.timestamp_ms);
         let search = match Search::new(machine, &take, now_ms, meter) {
@@ -138,10 +138,10 @@ impl Registry {
     ) -> Reply {
         self.time_out(context, &machine, &id, meter);
         let Some(found) = self.machines.get(machine.as_str()) else {
-            return self.unknown_machine(context, &machine);
+            return self.machine_not_found(context, &machine);
         };
         let Some(instance) = found.instances.get(&id) else {
-            return reject(context, Reason::UnknownInstance { machine, id }, None);
+            return reject(context, Reason::InstanceNotFound { machine, id }, None);
         };
         let definition = Arc::clone(found.definition_of(instance));
         let at = state_of(&definition, instance);
@@ -155,7 +155,7 @@ impl Registry {
 
     /// Deletes a machine and all its versions. Rejects the command if the machine still has instances.
     pub(crate) fn drop_machine(&mut self, context: &Context, name: &str) -> Reply {
-        let Some(machine) = self.machines.get(name) else { return self.unknown_machine(context, name) };
+        let Some(machine) = self.machines.get(name) else { return self.machine_not_found(context, name) };
         let instances = machine.total();
         if instances > 0 {
             return reject(context, Reason::InUse { instances }, None);

@@ -6,8 +6,8 @@ use toml::de::{DeTable, DeValue};
 use crate::diagnostic::{Report, Span};
 use crate::value::{Item, MAX_DEPTH, Member, Trail, Value};
 
-/// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree would report misleading faults.
-/// A duplicate key is reported as a fault, but the tree is still returned.
+/// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree would report misleading errors.
+/// A duplicate key is reported as an error, but the tree is still returned.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     let (document, errors) = DeTable::parse_recoverable(source);
     let mut whole = true;
@@ -15,10 +15,10 @@ pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
         let span = error.span().map_or(Span::default(), |range| Span { start: range.start, end: range.end });
         let key = source.get(span.start..span.end).unwrap_or("");
         if error.message() == "duplicate key" {
-            report.fault(span, "", format!("duplicate key `{}`", key.escape_debug()), None);
+            report.error(span, "", format!("duplicate key `{}`", key.escape_debug()), None);
         } else {
             whole = false;
-            report.fault(span, "", error.message(), None);
+            report.error(span, "", error.message(), None);
         }
     }
     let mut reader = Reader { trail: Trail::default(), report };
@@ -66,7 +66,7 @@ impl Reader<'_> {
             },
             DeValue::Float(_) => self.no_integer(span),
             DeValue::Datetime(_) => {
-                self.report.fault(span, "", "JSON has no dates", Some("write it as a string".to_owned()));
+                self.report.error(span, "", "JSON has no dates", Some("write it as a string".to_owned()));
                 Value::Faulty
             }
             DeValue::Array(items) if depth > MAX_DEPTH => {
@@ -90,12 +90,12 @@ impl Reader<'_> {
 
     fn no_integer(&mut self, span: Span) -> Value {
         let hint = Some("write other numbers as strings".to_owned());
-        self.report.fault(span, &self.trail.to_string(), "this number is not a 64-bit integer", hint);
+        self.report.error(span, &self.trail.to_string(), "this number is not a 64-bit integer", hint);
         Value::Faulty
     }
 
     fn too_deep(&mut self, span: Span) {
-        self.report.fault(span, &self.trail.to_string(), format!("nested more than {MAX_DEPTH} deep"), None);
+        self.report.error(span, &self.trail.to_string(), format!("nested more than {MAX_DEPTH} deep"), None);
     }
 }
 

@@ -30,7 +30,7 @@ impl States<'_, '_> {
             if member.key == "*" {
                 let message = "the wildcard `*` is not supported by this version";
                 let hint = Some("name the events one by one".to_owned());
-                self.report.fault(member.key_span, &path, message, hint);
+                self.report.error(member.key_span, &path, message, hint);
                 continue;
             }
             named(&member.key, member.key_span, &path, self.report);
@@ -58,7 +58,7 @@ impl States<'_, '_> {
                 0 => "an array without a transition".to_owned(),
                 count => format!("there are {count} alternatives, the limit is {MAX_ALTERNATIVES}"),
             };
-            self.report.fault(
+            self.report.error(
                 member.item.span,
                 path,
                 message,
@@ -71,7 +71,7 @@ impl States<'_, '_> {
             let path = if items.len() > 1 { format!("{path}[{place}]") } else { path.to_owned() };
             if transitions.last().is_some_and(DraftTransition::is_free) {
                 let hint = Some("give the one before it a `guard` or `roles`".to_owned());
-                self.report.fault(item.span, &path, "this transition is never taken", hint);
+                self.report.error(item.span, &path, "this transition is never taken", hint);
                 break;
             }
             transitions.extend(self.transition(item, item.span, &path, names));
@@ -112,7 +112,7 @@ impl States<'_, '_> {
         let reenter = find(members, "reenter").is_some_and(|found| self.truth(found, path));
         let Some(found) = find(members, "target") else {
             let hint = Some("write the state that it goes to".to_owned());
-            self.report.fault(key_span, path, "a transition without `target`", hint);
+            self.report.error(key_span, path, "a transition without `target`", hint);
             return None;
         };
         let path = join(path, "target");
@@ -136,15 +136,15 @@ impl States<'_, '_> {
         };
         if items.is_empty() || items.len() > MAX_ROLES {
             let message = format!("there are {} roles, allowed are 1 to {MAX_ROLES}", items.len());
-            self.report.fault(found.item.span, &path, message, None);
+            self.report.error(found.item.span, &path, message, None);
         }
         let mut roles = Vec::new();
         for item in items {
             let Some(role) = string(item, &path, self.report) else { continue };
             match role.parse::<quorate_api::access::Grant>() {
                 Ok(grant) if grant.machines.is_empty() => roles.push(role.to_owned()),
-                Ok(_) => self.report.fault(item.span, &path, "a role without a prefix is needed here", None),
-                Err(why) => self.report.fault(item.span, &path, why, None),
+                Ok(_) => self.report.error(item.span, &path, "a role without a prefix is needed here", None),
+                Err(why) => self.report.error(item.span, &path, why, None),
             }
         }
         roles
@@ -165,7 +165,7 @@ impl States<'_, '_> {
                 let hint = self.report.suggestion(&member.key, fields);
                 let hint = hint.unwrap_or_else(|| "declare it under `context`".to_owned());
                 let message = format!("the context has no field {}", shown(&member.key));
-                self.report.fault(member.key_span, &path, message, Some(hint));
+                self.report.error(member.key_span, &path, message, Some(hint));
                 continue;
             };
             let value = self.expression(&member.item, &path, self.context[place].kind, names);
@@ -190,7 +190,7 @@ impl States<'_, '_> {
             }
             Ok(found) => {
                 let message = format!("expected {}, found {}", wanted.name(), found.kind.name());
-                self.report.fault(item.span, path, message, None);
+                self.report.error(item.span, path, message, None);
                 None
             }
             Err(mistake) => {
@@ -209,7 +209,7 @@ impl States<'_, '_> {
         let max = find(parts, "max").map(|max| &max.item.value);
         let Some(Value::Int(max @ 1..)) = max else {
             let hint = Some("write it as in `limit = { max = 1, per = \"ctx.customer\" }`".to_owned());
-            self.report.fault(found.key_span, &path, "a limit needs `max`, which is at least 1", hint);
+            self.report.error(found.key_span, &path, "a limit needs `max`, which is at least 1", hint);
             return;
         };
         let mut limit = Limit { max: max.unsigned_abs(), per: None };
@@ -220,7 +220,7 @@ impl States<'_, '_> {
             limit.per = self.context.iter().position(|known| Some(known.name.as_str()) == field);
             if limit.per.is_none() {
                 let hint = Some("write it as in \"ctx.customer\"".to_owned());
-                self.report.fault(per.item.span, &path, "`per` names one field of the context", hint);
+                self.report.error(per.item.span, &path, "`per` names one field of the context", hint);
             }
         }
         draft.limit = Some(limit);
@@ -232,7 +232,7 @@ impl States<'_, '_> {
         let path = join(path, "retain");
         if !draft.is_final {
             let hint = Some("write `type = \"final\"` if it is a final state".to_owned());
-            self.report.fault(found.key_span, &path, "only a final state has `retain`", hint);
+            self.report.error(found.key_span, &path, "only a final state has `retain`", hint);
             return;
         }
         let Some(text) = string(&found.item, &path, self.report) else { return };
@@ -242,7 +242,7 @@ impl States<'_, '_> {
             }
             None => {
                 let hint = Some("write it as in \"90d\"".to_owned());
-                self.report.fault(found.item.span, &path, "expected a duration of at most 100 years", hint);
+                self.report.error(found.item.span, &path, "expected a duration of at most 100 years", hint);
             }
         }
     }
@@ -254,7 +254,7 @@ impl States<'_, '_> {
             if let Some(alone) = timeout.or(then) {
                 let other = if alone.key == "timeout" { "onTimeout" } else { "timeout" };
                 let hint = Some(format!("write `{other}` too"));
-                self.report.fault(
+                self.report.error(
                     alone.key_span,
                     &join(path, &alone.key),
                     format!("`{}` cannot be used alone", alone.key),
@@ -266,7 +266,7 @@ impl States<'_, '_> {
         let (timeout_path, then_path) = (join(path, "timeout"), join(path, "onTimeout"));
         if draft.is_final {
             let hint = Some("remove it, or remove `type` if the state is not final".to_owned());
-            self.report.fault(timeout.key_span, &timeout_path, "a final state cannot have a timeout", hint);
+            self.report.error(timeout.key_span, &timeout_path, "a final state cannot have a timeout", hint);
             return;
         }
         let names = Names { context: self.context, event: None };
@@ -274,12 +274,12 @@ impl States<'_, '_> {
         match draft.on_timeout.last() {
             Some(last) if last.guard.is_some() => {
                 let hint = Some("add one without a guard: a timeout always moves the instance".to_owned());
-                self.report.fault(then.key_span, &then_path, "the last transition has a guard", hint);
+                self.report.error(then.key_span, &then_path, "the last transition has a guard", hint);
             }
             _ => {}
         }
         if draft.on_timeout.iter().any(|transition| !transition.roles.is_empty()) {
-            self.report.fault(
+            self.report.error(
                 then.key_span,
                 &then_path,
                 "`onTimeout` cannot have `roles`: no client proposes a timeout",
@@ -293,7 +293,7 @@ impl States<'_, '_> {
             Some(limit_ms) if (1..=MAX_TIMEOUT_MS).contains(&limit_ms) => Some(TimeLimit::Fixed(limit_ms)),
             Some(_) => {
                 let message = "a timeout must be between 1 millisecond and 100 years";
-                self.report.fault(timeout.item.span, &timeout_path, message, None);
+                self.report.error(timeout.item.span, &timeout_path, message, None);
                 None
             }
             // Texts like `15` or `15 min` are mistyped durations. Do not parse them as expressions: `15` would silently mean 15 ms.
@@ -301,7 +301,7 @@ impl States<'_, '_> {
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.') =>
             {
                 let hint = Some("write a number and its unit, as in \"15m\" or \"1h30m\"".to_owned());
-                self.report.fault(timeout.item.span, &timeout_path, "invalid duration", hint);
+                self.report.error(timeout.item.span, &timeout_path, "invalid duration", hint);
                 None
             }
             None => self.expression(&timeout.item, &timeout_path, Type::Int, names).map(TimeLimit::Computed),
@@ -328,7 +328,7 @@ impl States<'_, '_> {
                 self.report.suggestion(target, self.names.iter().copied()),
             )
         };
-        self.report.fault(span, path, message, hint);
+        self.report.error(span, path, message, hint);
         false
     }
 }
@@ -342,7 +342,7 @@ fn report_mistake(report: &mut Report, item: &Item, text: &str, path: &str, mist
     } else {
         item.span
     };
-    report.fault(span, path, what, hint);
+    report.error(span, path, what, hint);
 }
 
 /// A duration such as `15m` or `1h30m`, in milliseconds. `None` for any other text.

@@ -1,4 +1,4 @@
-//! Validates a definition: converts its syntax tree into a `Draft` and reports every fault. Warnings are in `lint.rs`.
+//! Validates a definition: converts its syntax tree into a `Draft` and reports every error. Warnings are in `lint.rs`.
 //!
 //! Every node repeats the validation when it applies a definition, so all nodes must have the same rules.
 //! A stricter rule in a later release must therefore depend on a new feature level, or give only a warning.
@@ -52,7 +52,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     {
         let message = format!("version {version} cannot follow version {}", migration.from);
         let hint = Some("write the number of an older version".to_owned());
-        report.fault(found.key_span, "migrate.from", message, hint);
+        report.error(found.key_span, "migrate.from", message, hint);
     }
     Some(Draft {
         machine: machine?,
@@ -89,7 +89,7 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
 fn format_number(root: &Item, members: &[Member], report: &mut Report) {
     let Some(found) = find(members, "format") else {
         let hint = format!("write {} at the top", assignment(report, "format", "1"));
-        report.fault(root_span(root), "format", "`format` is missing", Some(hint));
+        report.error(root_span(root), "format", "`format` is missing", Some(hint));
         return;
     };
     match found.item.value {
@@ -97,7 +97,7 @@ fn format_number(root: &Item, members: &[Member], report: &mut Report) {
         Value::Int(other) => {
             let message = format!("format {other} is not supported by this version");
             let hint = format!("this version reads {}", assignment(report, "format", "1"));
-            report.fault(found.item.span, "format", message, Some(hint));
+            report.error(found.item.span, "format", message, Some(hint));
         }
         Value::Null | Value::Bool(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
             wrong_kind(&found.item, "format", "the integer 1", report);
@@ -108,7 +108,7 @@ fn format_number(root: &Item, members: &[Member], report: &mut Report) {
 fn machine_name(root: &Item, members: &[Member], report: &mut Report) -> Option<String> {
     let Some(found) = find(members, "machine") else {
         let hint = format!("write {}: the machine's name", assignment(report, "machine", "\"job\""));
-        report.fault(root_span(root), "machine", "`machine` is missing", Some(hint));
+        report.error(root_span(root), "machine", "`machine` is missing", Some(hint));
         return None;
     };
     let name = string(&found.item, "machine", report)?;
@@ -118,14 +118,14 @@ fn machine_name(root: &Item, members: &[Member], report: &mut Report) -> Option<
 fn version(root: &Item, members: &[Member], report: &mut Report) -> Option<u64> {
     let Some(found) = find(members, "version") else {
         let hint = format!("write {}, and raise it with every change", assignment(report, "version", "1"));
-        report.fault(root_span(root), "version", "`version` is missing", Some(hint));
+        report.error(root_span(root), "version", "`version` is missing", Some(hint));
         return None;
     };
     match found.item.value {
         Value::Int(number) if number >= 1 => u64::try_from(number).ok(),
         Value::Int(number) => {
             let hint = Some("versions start at 1 and rise".to_owned());
-            report.fault(found.item.span, "version", format!("invalid version {number}"), hint);
+            report.error(found.item.span, "version", format!("invalid version {number}"), hint);
             None
         }
         Value::Faulty => None,
@@ -147,15 +147,15 @@ fn initial(
         let first = names.next().unwrap_or("Init");
         let assignment = assignment(report, "initial", &format!("\"{first}\""));
         let hint = format!("write {assignment}: the state of new instances");
-        report.fault(root_span(root), "initial", "`initial` is missing", Some(hint));
+        report.error(root_span(root), "initial", "`initial` is missing", Some(hint));
         return None;
     };
     let name = string(&found.item, "initial", report)?;
-    // If the definition has no `states`, that fault was already reported. Do not also report `initial` as an unknown state.
+    // If the definition has no `states`, that error was already reported. Do not also report `initial` as an unknown state.
     if states.is_some() && !names.clone().any(|state| state == name) {
         let message = format!("`initial` names the unknown state {}", shown(name));
         let hint = report.suggestion(name, names);
-        report.fault(found.item.span, "initial", message, hint);
+        report.error(found.item.span, "initial", message, hint);
         return None;
     }
     Some(name.to_owned())
@@ -180,17 +180,17 @@ fn states(
         Format::Json => "write at least one, as in \"states\": {\"Init\": {}}",
     };
     let Some(found) = find(members, "states") else {
-        report.fault(root_span(root), "states", "the machine has no states", Some(hint.to_owned()));
+        report.error(root_span(root), "states", "the machine has no states", Some(hint.to_owned()));
         return None;
     };
     let declared = object(&found.item, "states", report)?;
     if declared.is_empty() {
-        report.fault(found.key_span, "states", "the machine has no states", Some(hint.to_owned()));
+        report.error(found.key_span, "states", "the machine has no states", Some(hint.to_owned()));
         return None;
     }
     if declared.len() > MAX_STATES {
         let message = format!("the machine has {} states, the limit is {MAX_STATES}", declared.len());
-        report.fault(found.key_span, "states", message, None);
+        report.error(found.key_span, "states", message, None);
         return None;
     }
     let names = declared.iter().map(|state| state.key.as_str()).collect();
@@ -204,7 +204,7 @@ fn states(
         if state.on_timeout.last().is_some_and(|last| limited(&last.target)) {
             let path = join(&join("states", &state.name), "onTimeout");
             let hint = Some("end with a transition to a state without a limit".to_owned());
-            reader.report.fault(
+            reader.report.error(
                 found.key_span,
                 &path,
                 "the last transition leads to a state with a limit",
@@ -216,18 +216,18 @@ fn states(
     let transitions: usize = on.len() + drafts.iter().map(|state| state.on.len()).sum::<usize>();
     if transitions > MAX_TRANSITIONS {
         let message = format!("the machine has {transitions} transitions, the limit is {MAX_TRANSITIONS}");
-        report.fault(found.key_span, "states", message, None);
+        report.error(found.key_span, "states", message, None);
     }
     let handled = drafts.iter().flat_map(|state| &state.on).chain(&on);
     let events: BTreeSet<&String> = handled.map(|(event, _)| event).collect();
     if events.len() > MAX_EVENTS {
         let message = format!("the machine has {} events, the limit is {MAX_EVENTS}", events.len());
-        report.fault(found.key_span, "states", message, None);
+        report.error(found.key_span, "states", message, None);
     }
     for event in payloads.keys().filter(|event| !events.contains(event)) {
         let found = find(members, "events").map_or(root_span(root), |found| found.key_span);
         let hint = report.suggestion(event, events.iter().map(|event| event.as_str()));
-        report.fault(found, &join("events", event), "no state handles this event", hint);
+        report.error(found, &join("events", event), "no state handles this event", hint);
     }
     Some(Parts { on, states: drafts, migration })
 }
@@ -246,7 +246,7 @@ impl States<'_, '_> {
         let path = join("states", &member.key);
         if named(&member.key, member.key_span, &path, self.report) && member.key == "ignore" {
             let hint = Some("`ignore` stands for an ignored event".to_owned());
-            self.report.fault(member.key_span, &path, "a state cannot have the name `ignore`", hint);
+            self.report.error(member.key_span, &path, "a state cannot have the name `ignore`", hint);
         }
         let mut draft = DraftState::named(&member.key);
         let Some(members) = object(&member.item, &path, self.report) else { return draft };
@@ -260,7 +260,7 @@ impl States<'_, '_> {
             draft.on = self.reactions(on, &on_path);
             if draft.is_final && !draft.on.is_empty() {
                 let hint = Some("remove `on`, or remove `type` if the state is not final".to_owned());
-                self.report.fault(on.key_span, &on_path, "a final state handles no events", hint);
+                self.report.error(on.key_span, &on_path, "a final state handles no events", hint);
             }
         }
         self.timeout(members, &path, &mut draft);
@@ -278,7 +278,7 @@ impl States<'_, '_> {
             "atomic" => {}
             "compound" | "parallel" | "history" | "choice" => {
                 let message = format!("states of type {kind:?} are not supported by this version");
-                self.report.fault(found.item.span, &path, message, None);
+                self.report.error(found.item.span, &path, message, None);
             }
             _ => {
                 let message = format!("unknown type {}", shown(kind));
@@ -286,7 +286,7 @@ impl States<'_, '_> {
                     || "write \"final\" for a final state, or leave `type` out".to_owned(),
                     |name| format!("did you mean {name:?}?"),
                 );
-                self.report.fault(found.item.span, &path, message, Some(hint));
+                self.report.error(found.item.span, &path, message, Some(hint));
             }
         }
         false
@@ -299,7 +299,7 @@ pub(crate) fn description(members: &[Member], path: &str, report: &mut Report) -
     let text = string(&found.item, &path, report)?;
     if text.len() > MAX_DESCRIPTION_BYTES {
         let message = format!("a description has {} bytes, the limit is {MAX_DESCRIPTION_BYTES}", text.len());
-        report.fault(found.item.span, &path, message, None);
+        report.error(found.item.span, &path, message, None);
     }
     (!text.is_empty()).then(|| text.to_owned())
 }
@@ -313,7 +313,7 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
     };
     if items.len() > MAX_TAGS {
         let message = format!("there are {} tags, the limit is {MAX_TAGS}", items.len());
-        report.fault(found.key_span, &path, message, None);
+        report.error(found.key_span, &path, message, None);
     }
     let mut seen = BTreeSet::new();
     for (place, item) in items.iter().enumerate() {
@@ -321,9 +321,9 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
         let Some(tag) = string(item, &path, report) else { continue };
         if tag.is_empty() || tag.len() > MAX_NAME_BYTES {
             let message = format!("a tag has {} bytes, allowed are 1 to {MAX_NAME_BYTES}", tag.len());
-            report.fault(item.span, &path, message, None);
+            report.error(item.span, &path, message, None);
         } else if !seen.insert(tag) {
-            report.fault(item.span, &path, format!("duplicate tag {}", shown(tag)), None);
+            report.error(item.span, &path, format!("duplicate tag {}", shown(tag)), None);
         }
     }
     items
@@ -342,7 +342,7 @@ pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> 
     match check_name(name) {
         Ok(()) => true,
         Err(detail) => {
-            report.fault(span, path, detail, None);
+            report.error(span, path, detail, None);
             false
         }
     }

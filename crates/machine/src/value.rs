@@ -1,4 +1,4 @@
-//! The syntax tree for both TOML and JSON. Every key and value has its source position, so one validator can report faults for both formats.
+//! The syntax tree for both TOML and JSON. Every key and value has its source position, so one validator can report errors for both formats.
 
 use crate::diagnostic::Span;
 use crate::format::Format;
@@ -25,7 +25,7 @@ pub(crate) enum Value {
     /// The key-value pairs of a JSON object or TOML table, in the order of the source text. Invariant: the keys are unique, because the parsers
     /// report and skip duplicates.
     Object(Vec<Member>),
-    /// A value with a fault that the parser has reported already. Validation ignores it.
+    /// A value with an error that the parser has reported already. Validation ignores it.
     Faulty,
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn member(key: &str, value: Value) -> Member {
     Member { key: key.to_owned(), key_span: Span::default(), item: value.into() }
 }
 
-/// The path of keys that leads to a value. It is formatted only when a fault is reported, because a source may have very many values.
+/// The path of keys that leads to a value. It is formatted only when an error is reported, because a source may have very many values.
 #[derive(Default)]
 pub(crate) struct Trail {
     parts: Vec<String>,

@@ -74,7 +74,7 @@ pub use quorate_raft::snapshot::LevelTooNew;
 pub use quorate_raft::status::Role;
 pub use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 pub use quorate_replica::cluster::ClusterError;
-pub use quorate_replica::error::{Fate, ProposeError, ReadError};
+pub use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 pub use quorate_replica::explain::{Step, StepKind};
 pub use quorate_replica::request::{PrincipalId, RequestId};
 pub use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};

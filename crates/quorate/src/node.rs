@@ -293,7 +293,7 @@ impl<S: StateMachine> Node<S> {
     /// applied it. The node retries after a change of the leader, and the command is applied at most once.
     ///
     /// # Errors
-    /// [`ProposeError::fate`] tells whether the command may have been applied.
+    /// [`ProposeError::applied`] tells whether the command may have been applied.
     pub async fn propose(&self, command: S::Command) -> Result<S::Reply, ProposeError> {
         Ok(self.begin(Proposal::new(command), None)?.answer().await?.reply)
     }
@@ -361,7 +361,7 @@ impl<S: StateMachine> Node<S> {
     /// has no effect.
     ///
     /// # Errors
-    /// As [`Node::propose`]. [`ProposeError::Forgotten`] if the session was open before and was closed by the
+    /// As [`Node::propose`]. [`ProposeError::RequestIdExpired`] if the session was open before and was closed by the
     /// cluster: it is unknown which of its requests were applied. Choose another id for new requests.
     pub async fn open_session(&self, id: u128) -> Result<(), ProposeError> {
         self.open_session_for(id, PrincipalId::default()).await
@@ -625,7 +625,7 @@ impl<R: Codec> Pending<R> {
     }
 }
 
-/// Waits for the answer to a proposal. The sender is dropped without an answer only when the node stops. The fate of the
+/// Waits for the answer to a proposal. The sender is dropped without an answer only when the node stops. The commit status of the
 /// proposal is then unknown.
 async fn answered(
     answer: &mut oneshot::Receiver<Answered>,

@@ -36,7 +36,7 @@ impl<S> Node<S> {
     /// [`NodeBuilder::joins`](crate::NodeBuilder::joins) and an empty directory.
     ///
     /// # Errors
-    /// The reason why the node cannot be added. After [`Fate::Unknown`](crate::Fate) check the members before you
+    /// The reason why the node cannot be added. After [`WasApplied::Unknown`](crate::WasApplied) check the members before you
     /// retry.
     pub async fn add_member(
         &self,

@@ -61,7 +61,7 @@ use crate::workers::{
 };
 
 /// The locked data directory.
-enum Directory {
+enum DataDirState {
     /// The node belongs to no cluster yet, so it has no log.
     Empty(DataDir<RealDisk>, NodeRecord),
     Open(Box<Log<RealDisk>>),
@@ -71,7 +71,7 @@ enum Directory {
 struct Wired<S: StateMachine> {
     plan: Plan,
     main_loop: Loop,
-    directory: Directory,
+    directory: DataDirState,
     applier: Applier<S>,
     shared: SharedParts,
     raft: RaftConfig,
@@ -141,7 +141,7 @@ impl<S: StateMachine> NodeBuilder<S> {
             runtime.block_on(async move {
                 // If the caller has stopped waiting, `send` drops the node, which stops it.
                 match wire(self, plan, machine, &handle).await {
-                    Ok((wired, inner)) if matches!(wired.directory, Directory::Empty(..)) => {
+                    Ok((wired, inner)) if matches!(wired.directory, DataDirState::Empty(..)) => {
                         drop(sender.send(Ok(Node::new(inner))));
                         let shutdown = wired.shutdown.clone();
                         match wired.bootstrap().await {
@@ -182,7 +182,7 @@ impl<S: StateMachine> Wired<S> {
         let cluster =
             find_cluster(&bootstrap, &mut self.main_loop, &self.applier, &mut self.shared.applier_queue)
                 .await?;
-        let Directory::Empty(dir, record) = self.directory else {
+        let DataDirState::Empty(dir, record) = self.directory else {
             unreachable!("only an empty node bootstraps")
         };
         let opened = record.bootstrap(&dir, &cluster).and_then(|()| {
@@ -197,7 +197,7 @@ impl<S: StateMachine> Wired<S> {
         let (log, stored, identity) =
             opened.map_err(|error| NodeError::Bootstrap(self.plan.data_error(error).to_string()))?;
         tracing::info!(node, cluster = %cluster.id, founder = !stored.hard_state.behind, "bootstrapped");
-        self.directory = Directory::Open(Box::new(log));
+        self.directory = DataDirState::Open(Box::new(log));
         self.shared.options.cluster = cluster.id;
         self.main_loop.known_peers.attach(identity, stored.hard_state.behind);
         self.main_loop.replica.on_bootstrapped(Raft::new(self.raft.clone(), stored));
@@ -214,7 +214,7 @@ impl<S: StateMachine> Wired<S> {
     /// Starts the worker threads and the main loop.
     fn start(self) -> Result<Watched, StartError> {
         let Wired { plan, main_loop, directory, applier, shared, shutdown, .. } = self;
-        let Directory::Open(log) = directory else { unreachable!("a node starts after its bootstrap") };
+        let DataDirState::Open(log) = directory else { unreachable!("a node starts after its bootstrap") };
         if main_loop.replica.raft().is_behind() {
             tracing::info!(
                 node = plan.node.get(),
@@ -528,7 +528,7 @@ async fn bind(listen: Listen, own_address: String) -> Result<Listener, StartErro
 /// What a node finds in its data directory.
 struct Opened {
     disk: RealDisk,
-    directory: Directory,
+    directory: DataDirState,
     stored: Stored,
     bootstrap: Bootstrap,
     incarnation: u128,
@@ -563,7 +563,7 @@ fn open(
                     let stored = Stored::of_entries(HardState::default(), Vec::new());
                     return Ok(Opened {
                         disk,
-                        directory: Directory::Empty(dir, record),
+                        directory: DataDirState::Empty(dir, record),
                         stored,
                         bootstrap,
                         incarnation,
@@ -577,7 +577,7 @@ fn open(
         let (bootstrap, incarnation) =
             (Bootstrap::member(identity.cluster().clone()), identity.incarnation());
         known_peers.attach(identity, stored.hard_state.behind);
-        Ok(Opened { disk, directory: Directory::Open(Box::new(log)), stored, bootstrap, incarnation })
+        Ok(Opened { disk, directory: DataDirState::Open(Box::new(log)), stored, bootstrap, incarnation })
     };
     open().map_err(|source| plan.data_error(source))
 }

@@ -267,7 +267,7 @@ impl<S: StateMachine> Applier<S> {
             {
                 Ok(())
             }
-            Some(RequestId::Session { sequence: 0, .. }) => Err(ProposeError::Forgotten),
+            Some(RequestId::Session { sequence: 0, .. }) => Err(ProposeError::RequestIdExpired),
             Some(_) | None => {
                 Err(ProposeError::Malformed("a session is opened with its id and sequence 0".into()))
             }

@@ -4,7 +4,7 @@ use quorate_raft::level::Level;
 use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::types::{NodeId, Term};
 
-use crate::error::Fate;
+use crate::error::WasApplied;
 
 /// A request about the cluster. Any node accepts it, and the leader carries it out.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -89,14 +89,14 @@ pub enum ClusterError {
 
 impl ClusterError {
     /// Whether the failed request may have taken effect.
-    pub fn fate(&self) -> Fate {
+    pub fn applied(&self) -> WasApplied {
         match self {
             ClusterError::NoLeader { .. }
             | ClusterError::Overloaded
             | ClusterError::Removed
             | ClusterError::Refused(_)
-            | ClusterError::Stopped { sent: false } => Fate::NotAccepted,
-            ClusterError::TimedOut | ClusterError::Stopped { sent: true } => Fate::Unknown,
+            | ClusterError::Stopped { sent: false } => WasApplied::No,
+            ClusterError::TimedOut | ClusterError::Stopped { sent: true } => WasApplied::Unknown,
         }
     }
 }

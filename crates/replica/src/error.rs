@@ -2,15 +2,15 @@
 
 use quorate_raft::types::NodeId;
 
-/// Whether a failed call may have taken effect. The fate tells the caller whether a retry is safe.
+/// Whether a failed call may have taken effect. The commit status tells the caller whether a retry is safe.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum WasApplied {
     /// The call has not taken effect and never will: a retry is safe.
-    NotAccepted,
+    No,
     /// The call may have taken effect, or may do so later: retry with the same request id only.
     Unknown,
     /// The call has taken effect.
-    Applied,
+    Yes,
 }
 
 /// The reason why a proposal has no reply of the state machine.
@@ -46,13 +46,13 @@ pub enum ProposeError {
     #[error(
         "the answer to this request is no longer kept: it may have been applied before and is not applied now"
     )]
-    Forgotten,
+    RequestIdExpired,
     /// The session was never opened, or the cluster has closed it. An earlier attempt may have been applied.
     #[error("the session is not open or has expired")]
     SessionUnknown,
     /// The request id was used for another command.
     #[error("this request id was used before with another command")]
-    KeyReused,
+    IdempotencyConflict,
     /// The command is invalid and changes nothing. Either it does not decode, or [`StateMachine::check`](crate::state_machine::StateMachine::check)
     /// refuses it, or all nodes skip its entry because `apply` panicked.
     ///
@@ -73,21 +73,21 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// Whether the failed proposal may have taken effect.
-    pub fn fate(&self) -> Fate {
+    pub fn applied(&self) -> WasApplied {
         match self {
             ProposeError::NoLeader { .. }
             | ProposeError::Overloaded
             | ProposeError::DiskFull
             | ProposeError::Removed
             | ProposeError::TooLarge { .. }
-            | ProposeError::KeyReused
+            | ProposeError::IdempotencyConflict
             | ProposeError::Malformed(_)
-            | ProposeError::Stopped { sent: false } => Fate::NotAccepted,
+            | ProposeError::Stopped { sent: false } => WasApplied::No,
             ProposeError::TimedOut
-            | ProposeError::Forgotten
+            | ProposeError::RequestIdExpired
             | ProposeError::SessionUnknown
-            | ProposeError::Stopped { sent: true } => Fate::Unknown,
-            ProposeError::ReplyMalformed(_) => Fate::Applied,
+            | ProposeError::Stopped { sent: true } => WasApplied::Unknown,
+            ProposeError::ReplyMalformed(_) => WasApplied::Yes,
         }
     }
 }

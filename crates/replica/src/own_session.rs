@@ -52,7 +52,7 @@ impl OwnSession {
     pub(crate) fn on_opened(&mut self, outcome: &Outcome) {
         assert!(self.state == State::Opening, "a session is opened once at a time");
         self.state = if outcome.is_ok() { State::Open } else { State::Closed };
-        if *outcome == Err(ProposeError::Forgotten) {
+        if *outcome == Err(ProposeError::RequestIdExpired) {
             self.replace();
         }
     }

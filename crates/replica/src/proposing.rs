@@ -454,9 +454,9 @@ impl Replica {
             ProposeError::DiskFull => &mut self.metrics.refused_disk_full,
             ProposeError::TooLarge { .. }
             | ProposeError::Removed
-            | ProposeError::Forgotten
+            | ProposeError::RequestIdExpired
             | ProposeError::SessionUnknown
-            | ProposeError::KeyReused
+            | ProposeError::IdempotencyConflict
             | ProposeError::Malformed(_)
             | ProposeError::ReplyMalformed(_)
             | ProposeError::Stopped { .. } => &mut self.metrics.refused_other,

@@ -187,7 +187,7 @@ impl Sessions {
     /// durations, so the clocks of client and cluster need not agree.
     ///
     /// # Errors
-    /// `Forgotten`, `KeyReused` or `SessionUnknown`. Such a request must not be applied.
+    /// `RequestIdExpired`, `IdempotencyConflict` or `SessionUnknown`. Such a request must not be applied.
     pub fn look_up(
         &mut self,
         request: &RequestId,
@@ -218,13 +218,15 @@ impl Sessions {
                 assert!(session.bytes <= self.bytes, "a session's bytes are part of all sessions' bytes");
                 match session.answers.get(sequence) {
                     Some(answer) => answer.seen(command_hash),
-                    None if *sequence <= session.floor => Err(ProposeError::Forgotten),
+                    None if *sequence <= session.floor => Err(ProposeError::RequestIdExpired),
                     None => Ok(None),
                 }
             }
             RequestId::Key(key) => match self.keys.get(key) {
                 Some(answer) => answer.seen(command_hash),
-                None if self.may_have_evicted(principal, uptime_ms, age_ms) => Err(ProposeError::Forgotten),
+                None if self.may_have_evicted(principal, uptime_ms, age_ms) => {
+                    Err(ProposeError::RequestIdExpired)
+                }
                 None => Ok(None),
             },
         }
@@ -425,12 +427,12 @@ impl Session {
 }
 
 impl Answer {
-    /// The stored answer for a repeated request, or `KeyReused` if the request has the same id but a different command.
+    /// The stored answer for a repeated request, or `IdempotencyConflict` if the request has the same id but a different command.
     fn seen(&self, command_hash: u64) -> Result<Option<Kept>, ProposeError> {
         if self.command_hash == command_hash {
             Ok(Some(self.kept.clone()))
         } else {
-            Err(ProposeError::KeyReused)
+            Err(ProposeError::IdempotencyConflict)
         }
     }
 

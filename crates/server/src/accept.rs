@@ -262,15 +262,15 @@ const TOO_MANY: &str = concat!(
     "retry-after: 1\r\n",
     "connection: close\r\n\r\n",
     r#"{"code":"overloaded","detail":"the server has as many connections as it may have","#,
-    r#""hint":"try again later, or use fewer connections","fate":"not_accepted"}"#,
+    r#""hint":"try again later, or use fewer connections","applied":"no"}"#,
 );
 /// The answer to a request without TLS.
 const NEEDS_TLS: &str = concat!(
     "HTTP/1.1 400 Bad Request\r\n",
     "content-type: application/problem+json\r\n",
     "connection: close\r\n\r\n",
-    r#"{"code":"malformed","detail":"this node speaks TLS","#,
-    r#""hint":"write https:// instead of http://, and give the certificate of the authority","fate":"not_accepted"}"#,
+    r#"{"code":"invalid_argument","detail":"this node speaks TLS","#,
+    r#""hint":"write https:// instead of http://, and give the certificate of the authority","applied":"no"}"#,
 );
 /// The largest head of a request, in bytes.
 const MAX_HEAD_BYTES: u32 = 64 << 10;

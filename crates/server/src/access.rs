@@ -157,7 +157,7 @@ pub(crate) async fn table(app: &App) -> Result<Principals, ReadError> {
     let current = within(Some(PATIENCE), read).await;
     let table = current.unwrap_or(Err(ReadError::TimedOut))?;
     // Record the start time of the read, not its end: the table of principals is known to be current only as of the start.
-    rules.confirmed_ms.max_fetch(now_ms, Ordering::Relaxed);
+    rules.confirmed_ms.fetch_max(now_ms, Ordering::Relaxed);
     Ok(table)
 }
 

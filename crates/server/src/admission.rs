@@ -16,7 +16,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use quorate_api::access::Role;
-use quorate_api::header::QUORATE_LEADS;
+use quorate_api::header::QUORATE_IS_LEADER;
 use quorate_api::problem::ProblemCode;
 use tracing::{Instrument, Span};
 
@@ -101,7 +101,7 @@ async fn admit(
     if changes {
         let leads = app.node.inspect(|status| status.leader == status.node);
         let leads = HeaderValue::from_static(if leads { "true" } else { "false" });
-        response.headers_mut().insert(const { HeaderName::from_static(QUORATE_LEADS) }, leads);
+        response.headers_mut().insert(const { HeaderName::from_static(QUORATE_IS_LEADER) }, leads);
     }
     Ok(response)
 }

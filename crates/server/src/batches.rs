@@ -75,14 +75,16 @@ async fn read(app: App, body: &mut Body, connection: Arc<Connection>, intake: &m
                 false
             }
             Some(Some(Err(_))) => {
-                let failure =
-                    Failure::malformed("the body ended early", "send the lines without an answer again");
+                let failure = Failure::invalid_argument(
+                    "the body ended early",
+                    "send the lines without an answer again",
+                );
                 return intake.finish(Err(failure));
             }
             None => {
                 let what = format!("the rest of a line did not arrive within {:?}", app.timeouts.body);
                 let failure =
-                    Failure::new(ProblemCode::TooSlow, what, "send it faster, or raise timeouts.body");
+                    Failure::new(ProblemCode::RequestTimeout, what, "send it faster, or raise timeouts.body");
                 return intake.finish(Err(failure));
             }
             Some(None) => true,

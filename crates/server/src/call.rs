@@ -114,8 +114,8 @@ impl Call {
             while !body.is_end_stream()
                 && let Some(frame) = body.frame().await
             {
-                let frame =
-                    frame.map_err(|_| Failure::malformed("the body ended early", "send the whole body"))?;
+                let frame = frame
+                    .map_err(|_| Failure::invalid_argument("the body ended early", "send the whole body"))?;
                 let data = frame.into_data().unwrap_or_default();
                 if bytes.len() + data.len() > max_bytes {
                     return Err(too_large(max_bytes));
@@ -130,7 +130,7 @@ impl Call {
         };
         tokio::time::timeout(timeout, reading).await.unwrap_or_else(|_| {
             Err(Failure::new(
-                ProblemCode::TooSlow,
+                ProblemCode::RequestTimeout,
                 format!("the body did not arrive within {timeout:?}"),
                 "send it faster, or raise timeouts.body",
             ))
@@ -152,7 +152,7 @@ impl Call {
             None if names.is_empty() => "this route has no parameters".to_owned(),
             None => format!("this route has: {}", names.join(", ")),
         };
-        Err(Failure::malformed(format!("unknown parameter `{unknown}`"), hint))
+        Err(Failure::invalid_argument(format!("unknown parameter `{unknown}`"), hint))
     }
 
     /// A query parameter as text.
@@ -165,7 +165,7 @@ impl Call {
         match self.text(name) {
             None | Some("false") => Ok(false),
             Some("" | "true") => Ok(true),
-            Some(other) => Err(Failure::malformed(
+            Some(other) => Err(Failure::invalid_argument(
                 format!("invalid value {other:?} for the parameter {name}: it is true or false"),
                 format!("write {name}=true"),
             )),
@@ -176,7 +176,7 @@ impl Call {
     pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Failure> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let wrong = |_| {
-            Failure::malformed(
+            Failure::invalid_argument(
                 format!("invalid value {text:?} for the parameter {name}"),
                 format!("write a whole number from 0 on, as in {name}=10"),
             )
@@ -188,7 +188,7 @@ impl Call {
     pub(crate) fn limit(&self) -> Result<usize, Failure> {
         let Some(text) = self.text("limit") else { return Ok(LIMIT_DEFAULT) };
         text.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit)).ok_or_else(|| {
-            Failure::malformed(
+            Failure::invalid_argument(
                 format!("invalid value {text:?} for the parameter limit"),
                 format!(
                     "write a whole number from 1 to {MAX_LIMIT}; each answer says how to get the next page"
@@ -212,7 +212,7 @@ impl Call {
         let Some(text) = self.text(name) else { return Ok(None) };
         match humantime::parse_duration(text) {
             Ok(duration) if !duration.is_zero() => Ok(Some(duration)),
-            _ => Err(Failure::malformed(
+            _ => Err(Failure::invalid_argument(
                 format!("invalid value {text:?} for the parameter {name}"),
                 format!("write a number and its unit, as in {name}=2s or {name}=500ms"),
             )),
@@ -225,7 +225,7 @@ impl Call {
             // `lease` is an alias of `linearizable`. Whether leases are used depends on the setting `reads.by`, not on the request.
             None | Some("linearizable" | "lease") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),
-            Some(other) => Err(Failure::malformed(
+            Some(other) => Err(Failure::invalid_argument(
                 format!("invalid value {other:?} for the parameter consistency"),
                 "write linearizable, which is the default, or stale, which reads the local state of this node",
             )),
@@ -259,7 +259,7 @@ impl Call {
             (Some(key), None) => Some(key_request(key)?),
             (None, Some(text)) => Some(session_request(text)?),
             (Some(_), Some(_)) => {
-                return Err(Failure::malformed(
+                return Err(Failure::invalid_argument(
                     "both Idempotency-Key and Quorate-Request are set",
                     "send one of them: each alone makes the request exactly-once",
                 ));
@@ -267,14 +267,14 @@ impl Call {
         };
         let age_ms = self.header(QUORATE_AGE_MS)?.unwrap_or("0");
         let age_ms = age_ms.parse().map_err(|_| {
-            Failure::malformed(
+            Failure::invalid_argument(
                 format!("Quorate-Age-Ms is {age_ms:?}, which is not a number of milliseconds"),
                 "send how many milliseconds ago the request was sent for the first time",
             )
         })?;
         let actor = self.header(QUORATE_ACTOR)?;
         if let Some(actor) = actor.filter(|actor| actor.len() > MAX_ACTOR_BYTES) {
-            return Err(Failure::malformed(
+            return Err(Failure::invalid_argument(
                 format!("Quorate-Actor has {} bytes, the limit is {MAX_ACTOR_BYTES}", actor.len()),
                 "send a shorter name",
             ));
@@ -312,7 +312,7 @@ impl Call {
     pub(crate) fn needs_reason(&self, reason: Option<&str>) -> Result<(), Failure> {
         match reason.is_some_and(|reason| !reason.trim().is_empty()) {
             true => Ok(()),
-            false => Err(Failure::malformed(
+            false => Err(Failure::invalid_argument(
                 "a change by force needs a reason",
                 "give a reason, so that others can see later why the change was forced",
             )),
@@ -323,7 +323,10 @@ impl Call {
     pub(crate) fn no_body(&self) -> Result<(), Failure> {
         match &*self.body {
             b"" | b"{}" | b"null" => Ok(()),
-            _ => Err(Failure::malformed("this route takes no body", "`docs/http.md` shows its parameters")),
+            _ => Err(Failure::invalid_argument(
+                "this route takes no body",
+                "`docs/http.md` shows its parameters",
+            )),
         }
     }
 
@@ -333,10 +336,13 @@ impl Call {
             self.headers.iter().filter(|(found, _)| found.as_str() == name).map(|(_, value)| value);
         let Some(value) = values.next() else { return Ok(None) };
         if values.next().is_some() {
-            return Err(Failure::malformed(format!("the header {name} was sent twice"), "send it once"));
+            return Err(Failure::invalid_argument(
+                format!("the header {name} was sent twice"),
+                "send it once",
+            ));
         }
         let text = value.to_str().map_err(|_| {
-            Failure::malformed(
+            Failure::invalid_argument(
                 format!("the header {name} contains characters that are not visible ASCII"),
                 "use ASCII letters, digits and punctuation",
             )
@@ -349,14 +355,17 @@ impl Call {
 pub(crate) fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     // Refuse arrays explicitly, because `serde_json` would deserialize an array into a struct, field by field.
     if bytes.trim_ascii_start().starts_with(b"[") {
-        return Err(Failure::malformed("the body is an array", "send a JSON object"));
+        return Err(Failure::invalid_argument("the body is an array", "send a JSON object"));
     }
     // One UTF-8 check of the whole text is faster than one for each string. If it fails, `from_slice` reports the position of the error.
     let text = std::str::from_utf8(bytes);
     let read = text.map_or_else(|_| serde_json::from_slice(bytes), serde_json::from_str);
     let read = read.map_err(|error| Failure::json(&error))?;
-    check_json(text.unwrap_or_default()).map_err(|fault| {
-        Failure::malformed(fault.to_string(), "send each key once, and numbers beyond 64 bits as strings")
+    check_json(text.unwrap_or_default()).map_err(|error| {
+        Failure::invalid_argument(
+            error.to_string(),
+            "send each key once, and numbers beyond 64 bits as strings",
+        )
     })?;
     Ok(read)
 }
@@ -367,7 +376,7 @@ pub(crate) fn read_path(pattern: &'static str, path: &str) -> Result<Vec<(&'stat
     for (name, part) in pattern.split('/').zip(path.split('/')) {
         let Some(name) = name.strip_prefix('{') else { continue };
         let part = percent_decode_str(part).decode_utf8().map_err(|_| {
-            Failure::malformed(
+            Failure::invalid_argument(
                 "the path contains bytes that are not UTF-8",
                 "percent-encode the UTF-8 bytes of the id",
             )
@@ -396,7 +405,10 @@ fn read_query(uri: &hyper::http::Uri) -> Result<BTreeMap<String, String>, Failur
     let mut query = BTreeMap::new();
     for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned() {
         if query.insert(name.clone(), value).is_some() {
-            return Err(Failure::malformed(format!("the parameter `{name}` was sent twice"), "give it once"));
+            return Err(Failure::invalid_argument(
+                format!("the parameter `{name}` was sent twice"),
+                "give it once",
+            ));
         }
     }
     Ok(query)
@@ -404,14 +416,17 @@ fn read_query(uri: &hyper::http::Uri) -> Result<BTreeMap<String, String>, Failur
 
 pub(crate) fn key_request(key: &str) -> Result<RequestId, Failure> {
     check_key(key).map_err(|why| {
-        Failure::malformed(format!("invalid Idempotency-Key: {why}"), "send a random UUID, for example")
+        Failure::invalid_argument(
+            format!("invalid Idempotency-Key: {why}"),
+            "send a random UUID, for example",
+        )
     })?;
     Ok(RequestId::Key(Bytes::copy_from_slice(key.as_bytes())))
 }
 
 pub(crate) fn session_request(text: &str) -> Result<RequestId, Failure> {
     let SessionRequest { session, sequence, acknowledged } = text.parse().map_err(|error| {
-        Failure::malformed(
+        Failure::invalid_argument(
             format!("Quorate-Request cannot be read: {error}"),
             "write <32 hex digits of the session>:<sequence>[:<acknowledged>]",
         )
@@ -434,7 +449,7 @@ pub(crate) fn write_cursor(name: &str) -> String {
 
 fn read_cursor(cursor: &str) -> Result<String, Failure> {
     let wrong = || {
-        Failure::malformed(
+        Failure::invalid_argument(
             format!("invalid cursor {cursor:?}"),
             "send the `cursor` of the last page unchanged, or none for the first page",
         )

@@ -40,7 +40,7 @@ impl Caller {
         let actor = format!("{} for {named}", self.name);
         if actor.len() > MAX_ACTOR_BYTES {
             let max_bytes = MAX_ACTOR_BYTES - (actor.len() - named.len());
-            return Err(Failure::malformed(
+            return Err(Failure::invalid_argument(
                 format!(
                     "Quorate-Actor has {} bytes, the limit for {} is {max_bytes}",
                     named.len(),

@@ -147,7 +147,7 @@ pub(crate) async fn open_session(app: App, call: Call) -> Result<Response, Failu
     call.allow(&["timeout"])?;
     let OpenSession { id } = call.json()?;
     let session = parse_session(&id).map_err(|error| {
-        Failure::malformed(
+        Failure::invalid_argument(
             format!("`id`: {error}"),
             "choose one at random: 128 bits, written as 32 hex digits",
         )

@@ -208,7 +208,7 @@ impl From<DumpedSetting> for SettingValue {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigError {
     /// One error message for each problem found in the settings.
-    pub faults: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 impl Default for ServerConfig {
@@ -258,36 +258,36 @@ impl ServerConfig {
     /// are used.
     ///
     /// # Errors
-    /// All unknown keys (with the most similar known key), invalid values and contradictions; faults in the file with line and column.
+    /// All unknown keys (with the most similar known key), invalid values and contradictions; errors in the file with line and column.
     pub fn load(
         file: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
         overrides: &[Override],
     ) -> Result<ServerConfig, ConfigError> {
         let mut config = ServerConfig::default();
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         if let Some(path) = file {
             match std::fs::read_to_string(path) {
-                Ok(text) => config_file::read(&mut config, path, &text, &mut faults),
-                Err(error) => faults.push(format!("cannot read the settings in {}: {error}", path.display())),
+                Ok(text) => config_file::read(&mut config, path, &text, &mut errors),
+                Err(error) => errors.push(format!("cannot read the settings in {}: {error}", path.display())),
             }
         }
         let mut variables: Vec<_> = environment.into_iter().collect();
         variables.sort();
         for (name, value) in variables {
             if let Some(key) = settings::key_of_variable(&name) {
-                config.set(&key, &value, &name, Origin::Environment(name.clone()), &mut faults);
+                config.set(&key, &value, &name, Origin::Environment(name.clone()), &mut errors);
             }
         }
         for Override { key, value, flag } in overrides {
-            config.set(key, value, flag, Origin::Flag(flag.clone()), &mut faults);
+            config.set(key, value, flag, Origin::Flag(flag.clone()), &mut errors);
         }
-        config.fill_from_certificate(&mut faults);
+        config.fill_from_certificate(&mut errors);
         config.fill_from_own_member();
-        if faults.is_empty() {
-            config.check(&mut faults);
+        if errors.is_empty() {
+            config.check(&mut errors);
         }
-        if faults.is_empty() { Ok(config) } else { Err(ConfigError { faults }) }
+        if errors.is_empty() { Ok(config) } else { Err(ConfigError { errors }) }
     }
 
     /// Every setting with its value and its source.
@@ -302,12 +302,12 @@ impl ServerConfig {
     }
 
     /// Sets `key` to `value`. `source` says in error messages where the value came from.
-    fn set(&mut self, key: &str, value: &str, source: &str, origin: Origin, faults: &mut Vec<String>) {
+    fn set(&mut self, key: &str, value: &str, source: &str, origin: Origin, errors: &mut Vec<String>) {
         match settings::find(key) {
-            Err(unknown) => faults.push(format!("{source}: {unknown}")),
+            Err(unknown) => errors.push(format!("{source}: {unknown}")),
             Ok(setting) => match (setting.set)(self, value) {
                 Ok(()) => self.remember(setting.key, origin),
-                Err(what) => faults.push(format!("{source}: {}: {what}", setting.key)),
+                Err(what) => errors.push(format!("{source}: {}: {what}", setting.key)),
             },
         }
     }
@@ -318,7 +318,7 @@ impl ServerConfig {
     }
 
     /// If the node id is not set, it is the one in the certificate.
-    fn fill_from_certificate(&mut self, faults: &mut Vec<String>) {
+    fn fill_from_certificate(&mut self, errors: &mut Vec<String>) {
         let checked = self.tls().and_then(|tls| {
             let Some(tls) = tls else { return Ok(()) };
             if let Holder::Node(id) = tls.own().holder
@@ -329,7 +329,7 @@ impl ServerConfig {
             }
             tls.check_node(self.node.id)
         });
-        faults.extend(checked.err().map(|error| format!("tls.certs: {error}")));
+        errors.extend(checked.err().map(|error| format!("tls.certs: {error}")));
     }
 
     /// Reads the certificates, if there are any.
@@ -353,45 +353,45 @@ impl ServerConfig {
     }
 
     /// Validates the settings, including the rules that involve several settings.
-    pub(crate) fn check(&self, faults: &mut Vec<String>) {
+    pub(crate) fn check(&self, errors: &mut Vec<String>) {
         if self.node.id == 0 {
-            faults.push("node.id: 0 is not a valid node id: ids start at 1".to_owned());
+            errors.push("node.id: 0 is not a valid node id: ids start at 1".to_owned());
         }
         if self.cluster.token.is_empty() {
-            faults.push("cluster.token: it is empty; choose one and give it to every member".to_owned());
+            errors.push("cluster.token: it is empty; choose one and give it to every member".to_owned());
         }
-        self.check_operators(faults);
-        self.check_members(faults);
-        self.check_advertised(faults);
+        self.check_operators(errors);
+        self.check_members(errors);
+        self.check_advertised(errors);
         for (key, address) in [("listen.api", &self.listen.api), ("listen.peer", &self.listen.peer)] {
             if let Err(what) = self.check_address(address) {
-                faults.push(format!("{key}: {what}"));
+                errors.push(format!("{key}: {what}"));
             }
         }
         // One connection may get only about a third of `max_http_bytes`. The largest request body must fit into that, with a margin.
         if self.limits.max_http_bytes / 4 < self.limits.max_body_bytes {
-            faults.push(
+            errors.push(
                 "limits.max_http_bytes: it must be at least four times limits.max_body_bytes".to_owned(),
             );
         }
         if let Err(what) = self.replication.validate() {
-            faults.push(what);
+            errors.push(what);
         }
     }
 
-    fn check_operators(&self, faults: &mut Vec<String>) {
+    fn check_operators(&self, errors: &mut Vec<String>) {
         if self.certs.is_none() && !self.operators.is_empty() {
-            faults.push(
+            errors.push(
                 "access.operators: it names client certificates, and this node has no certificates, so everyone can change the \
                  cluster; set tls.certs too"
                     .to_owned(),
             );
         }
         let names = self.operators.iter().filter_map(|name| check_principal(name).err());
-        faults.extend(names.map(|why| format!("access.operators: {why}")));
+        errors.extend(names.map(|why| format!("access.operators: {why}")));
     }
 
-    fn check_advertised(&self, faults: &mut Vec<String>) {
+    fn check_advertised(&self, errors: &mut Vec<String>) {
         let AdvertiseSettings { api, peer } = &self.advertise;
         let own = self.cluster.members.iter().find(|member| member.id == self.node.id);
         let lists_api = own.is_some_and(|own| own.api.is_some());
@@ -400,12 +400,12 @@ impl ServerConfig {
         {
             let Some(told) = told else { continue };
             if listed {
-                faults.push(format!(
+                errors.push(format!(
                     "{key}: cluster.members already gives the address of this node; remove one of the two settings"
                 ));
             }
             if let Err(what) = host_and_port(told) {
-                faults.push(format!("{key}: {what}"));
+                errors.push(format!("{key}: {what}"));
             }
         }
     }
@@ -426,28 +426,28 @@ impl ServerConfig {
         own.and_then(|own| own.api.clone()).or_else(|| address_for_others(self.advertise.api.as_ref(), bound))
     }
 
-    fn check_members(&self, faults: &mut Vec<String>) {
+    fn check_members(&self, errors: &mut Vec<String>) {
         let members = &self.cluster.members;
         if self.cluster.join.is_some() && !members.is_empty() {
-            faults.push(
+            errors.push(
                 "cluster.join: a node that joins finds the members by itself; leave cluster.members out"
                     .to_owned(),
             );
         }
         for (place, member) in members.iter().enumerate() {
             if member.id == 0 {
-                faults.push("cluster.members: 0 is not a valid node id: ids start at 1".to_owned());
+                errors.push("cluster.members: 0 is not a valid node id: ids start at 1".to_owned());
             }
             if members[..place].iter().any(|other| other.id == member.id) {
-                faults.push(format!("cluster.members: node {} is listed twice", member.id));
+                errors.push(format!("cluster.members: node {} is listed twice", member.id));
             }
             if members[..place].iter().any(|other| other.peer == member.peer) {
-                faults.push(format!("cluster.members: {} is the peer address of two members", member.peer));
+                errors.push(format!("cluster.members: {} is the peer address of two members", member.peer));
             }
         }
         if !members.is_empty() && members.iter().all(|member| member.id != self.node.id) {
             let ids: Vec<String> = members.iter().map(|member| member.id.to_string()).collect();
-            faults.push(format!(
+            errors.push(format!(
                 "node.id: this node ({}) is not among cluster.members ({}); correct node.id or add the member",
                 self.node.id,
                 ids.join(", ")
@@ -479,7 +479,7 @@ impl ServerConfig {
     /// If `cluster` is not a cluster id in hex.
     pub fn join_as(&mut self, id: u64, cluster: &str) -> Result<(), ConfigError> {
         let Some(name) = ClusterId::parse(cluster) else {
-            return Err(ConfigError { faults: vec![format!("invalid cluster id `{cluster}`")] });
+            return Err(ConfigError { errors: vec![format!("invalid cluster id `{cluster}`")] });
         };
         self.joined = Some((id, name));
         self.node.id = id;
@@ -551,7 +551,7 @@ impl fmt::Display for Origin {
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.faults.join("\n"))
+        f.write_str(&self.errors.join("\n"))
     }
 }
 

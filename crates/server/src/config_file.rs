@@ -1,4 +1,4 @@
-//! Reads `quorate.toml` into the settings. Every fault is reported with its line and column.
+//! Reads `quorate.toml` into the settings. Every error is reported with its line and column.
 
 use std::path::Path;
 
@@ -9,19 +9,19 @@ use crate::config::{MemberSettings, Origin, ServerConfig};
 use crate::settings::{self, Setting};
 
 /// Reads `text`, the content of the file `path`, into `config`.
-pub(crate) fn read(config: &mut ServerConfig, path: &Path, text: &str, faults: &mut Vec<String>) {
-    let mut reader = Reader { config, path, text, faults: Vec::new() };
+pub(crate) fn read(config: &mut ServerConfig, path: &Path, text: &str, errors: &mut Vec<String>) {
+    let mut reader = Reader { config, path, text, errors: Vec::new() };
     match DeTable::parse(text) {
         Ok(document) => reader.document(document.get_ref()),
         Err(error) => {
             let at = error.span().map_or(0, |span| span.start);
-            reader.fault(at, error.message());
+            reader.error(at, error.message());
         }
     }
     // The parser returns the keys sorted by name, so sort the errors back into the order of the file.
-    let mut found = reader.faults;
+    let mut found = reader.errors;
     found.sort_by_key(|(at, _)| *at);
-    faults.extend(found.into_iter().map(|(_, fault)| fault));
+    errors.extend(found.into_iter().map(|(_, error)| error));
 }
 
 struct Reader<'a> {
@@ -29,7 +29,7 @@ struct Reader<'a> {
     path: &'a Path,
     text: &'a str,
     /// The errors found in the config file. Each item is a byte offset in the file and an error message.
-    faults: Vec<(usize, String)>,
+    errors: Vec<(usize, String)>,
 }
 
 impl Reader<'_> {
@@ -47,7 +47,7 @@ impl Reader<'_> {
                         "unknown key `{}`: settings belong in sections, as in [listen]",
                         section.get_ref()
                     );
-                    self.fault(section.span().start, &what);
+                    self.error(section.span().start, &what);
                 }
             }
         }
@@ -57,7 +57,7 @@ impl Reader<'_> {
         for (name, value) in table {
             let key = format!("{section}.{}", name.get_ref());
             match settings::find(&key) {
-                Err(unknown) => self.fault(name.span().start, &unknown),
+                Err(unknown) => self.error(name.span().start, &unknown),
                 Ok(setting) => {
                     let read = if setting.key == "cluster.members" {
                         self.members(value)
@@ -71,7 +71,7 @@ impl Reader<'_> {
                             let (line, _) = place(self.text, name.span().start);
                             self.config.remember(setting.key, Origin::File(self.path.to_owned(), line));
                         }
-                        Err((at, what)) => self.fault(at, &what),
+                        Err((at, what)) => self.error(at, &what),
                     }
                 }
             }
@@ -88,9 +88,9 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn fault(&mut self, at: usize, what: &str) {
+    fn error(&mut self, at: usize, what: &str) {
         let (line, column) = place(self.text, at);
-        self.faults.push((at, format!("{}:{line}:{column}: {what}", self.path.display())));
+        self.errors.push((at, format!("{}:{line}:{column}: {what}", self.path.display())));
     }
 }
 

@@ -6,7 +6,7 @@ use hyper::http::header::CONTENT_TYPE;
 use quorate::Proposed;
 use quorate_api::access::Role;
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::{
     BUILT_IN, CONTEXT_LEVEL, Checked, Command, DefineOutcome, Defined, Definition, Format, Registry, Reply,
@@ -28,18 +28,17 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
     let (turn, body) = (app.turn(&call).await?, call.body.clone());
     let parse = move || turn.run(|| quorate_machine::parse_bytes(&body, format));
     let parsed = tokio::task::spawn_blocking(parse).await;
-    let Checked { definition, faults, warnings } =
-        parsed.map_err(|_| Failure::internal(Fate::NotAccepted))?;
+    let Checked { definition, errors, warnings } = parsed.map_err(|_| Failure::internal(WasApplied::No))?;
     let Some(definition) = definition else {
         let mut failure = Failure::new(
             ProblemCode::InvalidDefinition,
-            match faults.len() {
-                1 => "the definition has a fault".to_owned(),
-                count => format!("the definition has {count} faults"),
+            match errors.len() {
+                1 => "the definition has an error".to_owned(),
+                count => format!("the definition has {count} errors"),
             },
-            "correct what `faults` lists; `quorate check FILE` shows the same without a server",
+            "correct what `errors` lists; `quorate check FILE` shows the same without a server",
         );
-        failure.problem_mut().faults = faults.iter().map(|fault| fault.fault(&machine, &source)).collect();
+        failure.problem_mut().errors = errors.iter().map(|error| error.error(&machine, &source)).collect();
         return Err(failure);
     };
     check_name(&machine, &definition)?;
@@ -54,7 +53,7 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
         app.propose(headers, command, false, timeout).await.map_err(|error| Failure::propose(&error))?;
     let Reply::Defined(defined) = proposed.reply else { return Err(translate::strange_reply()) };
     let created = became_new(&defined)?;
-    let warnings = warnings.iter().map(|warning| warning.fault(&machine, &source)).collect();
+    let warnings = warnings.iter().map(|warning| warning.error(&machine, &source)).collect();
     let Defined { outcome: _, machine, version, hash, index, term } = defined;
     let applied =
         DefinitionApplied { machine, version, hash: hash.to_string(), created, index, term, warnings };
@@ -88,7 +87,7 @@ pub(crate) async fn get(app: App, call: Call) -> Result<Response, Failure> {
     definition.answer(|definition| {
         let canonical = serde_json::from_str(definition.canonical_json()).map_err(|error| {
             tracing::error!(%error, "a canonical definition is not JSON");
-            Failure::internal(Fate::NotAccepted)
+            Failure::internal(WasApplied::No)
         })?;
         Ok(MachineDefinition {
             machine: definition.name().to_owned(),
@@ -125,7 +124,7 @@ pub(crate) async fn diagram(app: App, call: Call) -> Result<Response, Failure> {
         Some("mermaid") => (quorate_machine::diagram::mermaid, "text/plain; charset=utf-8"),
         Some(other) => {
             let what = format!("invalid value {other:?} for the parameter format");
-            return Err(Failure::malformed(what, "write text, svg or mermaid"));
+            return Err(Failure::invalid_argument(what, "write text, svg or mermaid"));
         }
     };
     let read = move |registry: &Registry| {
@@ -164,7 +163,7 @@ fn check_name(machine: &str, definition: &Definition) -> Result<(), Failure> {
     if definition.name() == machine {
         return Ok(());
     }
-    Err(Failure::malformed(
+    Err(Failure::invalid_argument(
         format!("the path names machine {machine:?}, the definition {:?}", definition.name()),
         format!("PUT it to /v1/machines/{}", definition.name()),
     ))

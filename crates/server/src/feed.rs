@@ -6,7 +6,7 @@
 
 use quorate::ReadError;
 use quorate_api::feed::{Event, EventFilter, Place, Position};
-use quorate_api::problem::Fate;
+use quorate_api::problem::WasApplied;
 use quorate_machine::{Command, FEED_LEVEL, FeedEvent, FeedPage, Hash, QueryError, Registry, WebhookChange};
 use tokio::sync::mpsc;
 
@@ -141,7 +141,7 @@ impl App {
                     .propose(command_without_effect())
                     .await
                     .map_err(|error| Failure::propose(&error))?;
-                read().await?.ok_or_else(|| Failure::internal(Fate::NotAccepted))?
+                read().await?.ok_or_else(|| Failure::internal(WasApplied::No))?
             }
         };
         let word = self.feed_word().await;
@@ -150,7 +150,7 @@ impl App {
             Some(from) if from.cluster != word || from.place < start => {
                 Err(Failure::query(&QueryError::Gone))
             }
-            Some(from) if from.place > end => Err(Failure::malformed(
+            Some(from) if from.place > end => Err(Failure::invalid_argument(
                 format!("there is no event at {from} yet"),
                 "send the position of an event that you have received",
             )),

@@ -462,12 +462,14 @@ pub(crate) fn status(problem: &Problem) -> Status {
         400..=499 => Code::InvalidArgument,
         _ => Code::Internal,
     };
-    let faults = problem.faults.iter().take(MAX_STATUS_FAULTS);
-    let faults: String = faults.map(|fault| format!("; {}: {:.200}", fault.path, fault.message)).collect();
-    let mut status = Status::new(code, format!("{}{faults}; {}", problem.detail, problem.hint));
+    let errors = problem.errors.iter().take(MAX_STATUS_ERRORS);
+    let errors: String = errors.map(|error| format!("; {}: {:.200}", error.path, error.message)).collect();
+    let mut status = Status::new(code, format!("{}{errors}; {}", problem.detail, problem.hint));
     let word = |value: Result<Value, serde_json::Error>| plain(value.ok());
-    let fate = word(serde_json::to_value(problem.fate));
-    for (name, text) in [("quorate-code", word(serde_json::to_value(problem.code))), ("quorate-fate", fate)] {
+    let applied = word(serde_json::to_value(problem.applied));
+    for (name, text) in
+        [("quorate-code", word(serde_json::to_value(problem.code))), ("quorate-applied", applied)]
+    {
         if let Ok(text) = text.parse() {
             status.metadata_mut().insert(name, text);
         }
@@ -476,7 +478,7 @@ pub(crate) fn status(problem: &Problem) -> Status {
 }
 
 /// The errors of a definition that a status message lists. Clients limit the size of metadata, often to 8 KiB.
-const MAX_STATUS_FAULTS: usize = 5;
+const MAX_STATUS_ERRORS: usize = 5;
 
 /// Converts a protobuf message into the JSON fields of the HTTP interface.
 fn to_json(message: &DynamicMessage) -> Result<Map<String, Value>, Status> {
@@ -498,7 +500,7 @@ fn read_objects(value: &mut Value) -> Result<(), Status> {
                 return read_objects(value);
             }
             let text = plain(Some(value.take()));
-            let read = quorate_api::strict::check_json(&text).map_err(|fault| fault.to_string());
+            let read = quorate_api::strict::check_json(&text).map_err(|error| error.to_string());
             let read = serde_json::from_str(&text)
                 .map_err(|error| error.to_string())
                 .and_then(|found| read.map(|()| found));
@@ -691,7 +693,7 @@ mod tests {
         let error = ask(&mut stub, "Get", json!({ "machine": "bil", "id": "1" })).await.unwrap_err();
         assert_eq!(
             (error.code(), error.metadata().get("quorate-code").unwrap().to_str().unwrap()),
-            (Code::NotFound, "unknown_machine")
+            (Code::NotFound, "machine_not_found")
         );
         assert!(error.message().contains("did you mean \"bill\"?"), "{error}");
         let error =
@@ -712,7 +714,7 @@ mod tests {
         fields["steps"] = json!([step]);
         for method in ["Create", "Propose", "Transact", "Take", "Delete", "DeleteMachine"] {
             let answer = ask(&mut stub, method, fields.clone()).await.unwrap();
-            assert_eq!([&answer["outcome"], &answer["code"]], ["rejected", "unknown_machine"], "{method}");
+            assert_eq!([&answer["outcome"], &answer["code"]], ["rejected", "machine_not_found"], "{method}");
         }
         let bare = ask(&mut stub, "Create", json!({ "machine": "none" })).await;
         assert!(
@@ -722,7 +724,7 @@ mod tests {
         for method in ["Migrate", "PlanMigration", "Get", "List", "Count", "History", "GetMachine"] {
             let status = ask(&mut stub, method, fields.clone()).await.expect_err(method);
             assert_eq!(status.code(), Code::NotFound, "{method}");
-            assert_eq!(status.metadata().get("quorate-code").unwrap(), "unknown_machine", "{method}");
+            assert_eq!(status.metadata().get("quorate-code").unwrap(), "machine_not_found", "{method}");
         }
         let definition =
             r#"{"format":1,"machine":"m","version":1,"initial":"A","states":{"A":{"on":{"go":"B"}}}}"#;
@@ -922,7 +924,7 @@ mod tests {
             code: text(),
             detail: text(),
             hint: text(),
-            fate: text(),
+            applied: text(),
             line: Some(5),
         };
         for (name, bytes, count) in

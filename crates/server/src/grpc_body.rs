@@ -93,7 +93,8 @@ impl RequestBody {
         self.interrupt.as_mut().map_or(Ok(()), |interrupt| interrupt.check(context))?;
         if let Poll::Ready(frame) = hyper::body::Body::poll_frame(Pin::new(&mut self.inner), context) {
             let frame = frame.transpose();
-            let frame = frame.map_err(|_| Failure::malformed("the request ended early", "send it again"))?;
+            let frame =
+                frame.map_err(|_| Failure::invalid_argument("the request ended early", "send it again"))?;
             if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
                 self.scan(data)?;
             }
@@ -107,7 +108,11 @@ impl RequestBody {
             self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout))).as_mut().poll(context)
         );
         let detail = format!("the message did not arrive within {timeout:?}");
-        Poll::Ready(Err(Failure::new(ProblemCode::TooSlow, detail, "send it faster, or raise timeouts.body")))
+        Poll::Ready(Err(Failure::new(
+            ProblemCode::RequestTimeout,
+            detail,
+            "send it faster, or raise timeouts.body",
+        )))
     }
 
     /// Follows the message boundaries through `data`.
@@ -133,7 +138,7 @@ impl RequestBody {
 
     fn begin_message(&mut self, len: usize) -> Result<(), Failure> {
         if std::mem::replace(&mut self.has_message, true) && !self.limits.is_client_stream {
-            return Err(Failure::malformed(
+            return Err(Failure::invalid_argument(
                 "this method takes one message",
                 "make one call for each message",
             ));

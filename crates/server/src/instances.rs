@@ -96,13 +96,13 @@ pub(crate) async fn history(app: App, call: Call) -> Result<Response, Failure> {
 }
 
 /// Chooses the id of an instance if the request has none. If there is a request id, the instance id is computed from it: a retry must propose the same
-/// command, otherwise it is rejected as `key_reused`.
+/// command, otherwise it is rejected as `idempotency_conflict`.
 fn choose_id(machine: &str, request_id: Option<&RequestId>) -> Result<String, Failure> {
     let mut bytes = [0; 16];
     match request_id {
         None => getrandom::fill(&mut bytes).map_err(|error| {
             tracing::error!(%error, "the operating system returned no random bytes");
-            Failure::internal(quorate_api::problem::Fate::NotAccepted)
+            Failure::internal(quorate_api::problem::WasApplied::No)
         })?,
         Some(RequestId::Key(key)) => bytes = Hash::of(&[machine.as_bytes(), &[0, 0], key]).first(),
         Some(RequestId::Session { session, sequence, acknowledged: _ }) => {

@@ -98,7 +98,7 @@ pub(crate) fn lines(app: &App, call: &Call, interrupt: Interrupt) -> Result<(Int
     });
     let headers = call.write_headers()?;
     if headers.request_id.is_some() {
-        return Err(Failure::malformed(
+        return Err(Failure::invalid_argument(
             "put a request id in each line, not in the headers",
             r#"write {"machine":"job","id":"1","event":"start","key":"k1"}"#,
         ));
@@ -156,7 +156,7 @@ impl Intake {
             (Some(key), None) => Some(key_request(key)?),
             (None, Some(text)) => Some(session_request(text)?),
             (Some(_), Some(_)) => {
-                return Err(Failure::malformed("both key and request are set", "write one of them"));
+                return Err(Failure::invalid_argument("both key and request are set", "write one of them"));
             }
         };
         let request_id = match &self.caller {
@@ -257,7 +257,7 @@ impl Answers {
                 reason = give_up(&self.lanes.interrupt, &mut self.cutoff) => {
                     self.lanes.advance(*lane, false);
                     self.current = None;
-                    return Some(BatchAnswer::Problem(reason.with_unknown_fate().into_problem()));
+                    return Some(BatchAnswer::Problem(reason.maybe_applied().into_problem()));
                 }
             },
             Err(error) => Err(error.clone()),

@@ -42,7 +42,7 @@ pub(crate) async fn set_level(call: Call) -> Result<Response, Failure> {
     call.allow(&[])?;
     let LogLevel { level } = call.json()?;
     let checked = log_filter(&level).and_then(|level| level.parse::<Targets>().map_err(|e| e.to_string()));
-    let filter = checked.map_err(|what| Failure::malformed(what, r#"send {"level": "debug"}"#))?;
+    let filter = checked.map_err(|what| Failure::invalid_argument(what, r#"send {"level": "debug"}"#))?;
     let handle = FILTER.get();
     let before = handle.and_then(|handle| handle.with_current(Targets::to_string).ok());
     let (Some(handle), Some(before)) = (handle, before) else {

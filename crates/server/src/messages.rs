@@ -73,7 +73,7 @@ pub(crate) struct Outcome {
     #[prost(string, optional, tag = "14")]
     pub(crate) hint: Option<String>,
     #[prost(string, optional, tag = "15")]
-    pub(crate) fate: Option<String>,
+    pub(crate) applied: Option<String>,
     #[prost(uint64, optional, tag = "22")]
     pub(crate) line: Option<u64>,
 }
@@ -90,9 +90,11 @@ impl Line {
             let Some(text) = text else { return Ok(None) };
             let hint = "write a JSON object with each key once";
             quorate_api::strict::check_json(&text)
-                .map_err(|fault| Failure::malformed(fault.to_string(), hint))?;
+                .map_err(|error| Failure::invalid_argument(error.to_string(), hint))?;
             let read = serde_json::from_str(&text).map(Some);
-            read.map_err(|error| Failure::malformed(format!("{name} is not a JSON object: {error}"), hint))
+            read.map_err(|error| {
+                Failure::invalid_argument(format!("{name} is not a JSON object: {error}"), hint)
+            })
         };
         let Line { machine, id, event, to, context, data, expect, key, request } = self;
         let expect = expect.map(|Expected { revision, state }| Expect { revision, state });
@@ -158,7 +160,7 @@ impl From<BatchAnswer> for Outcome {
                 code: Some(plain(serde_json::to_value(problem.code).ok())),
                 detail: Some(problem.detail),
                 hint: Some(problem.hint),
-                fate: Some(plain(serde_json::to_value(problem.fate).ok())),
+                applied: Some(plain(serde_json::to_value(problem.applied).ok())),
                 ..Outcome::default()
             },
         }

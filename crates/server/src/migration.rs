@@ -25,12 +25,12 @@ pub(crate) async fn migrate(app: App, call: Call) -> Result<Response, Failure> {
     let command = Command::Migrate { machine, after };
     // A `MigrationBatch` has no `outcome` that could report a rejection, so every rejection is an error response.
     translate::check(&command)?.map_err(|rejection| {
-        Failure::malformed(rejection.detail, "send the `cursor` of the previous response")
+        Failure::invalid_argument(rejection.detail, "send the `cursor` of the previous response")
     })?;
     let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;
     let reply = proposed.map_err(|error| Failure::propose(&error))?.reply;
-    if let Reply::Rejected(Rejected { reason: Reason::UnknownMachine { machine, close }, .. }) = reply {
-        return Err(Failure::query(&QueryError::UnknownMachine { machine, suggestion: close }));
+    if let Reply::Rejected(Rejected { reason: Reason::MachineNotFound { machine, close }, .. }) = reply {
+        return Err(Failure::query(&QueryError::MachineNotFound { machine, suggestion: close }));
     }
     let Reply::Migrated(migrated) = reply else { return Err(translate::strange_reply()) };
     let Migrated { version, moved, failed, failure, next, index, term } = migrated;

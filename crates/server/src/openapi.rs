@@ -177,11 +177,11 @@ fn problem() -> Value {
         "type": "object",
         "properties": {
             "code": text, "detail": text, "hint": text,
-            "fate": { "type": "string", "enum": ["not_accepted", "unknown", "applied"] },
+            "applied": { "type": "string", "enum": ["no", "unknown", "yes"] },
             "place": { "type": "object" },
-            "faults": { "type": "array", "items": { "$ref": "#/components/schemas/Fault" } },
+            "errors": { "type": "array", "items": { "$ref": "#/components/schemas/DefinitionError" } },
             "checks": { "type": "array", "items": { "type": "object" } },
         },
-        "required": ["code", "detail", "hint", "fate"],
+        "required": ["code", "detail", "hint", "applied"],
     })
 }

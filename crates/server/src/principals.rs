@@ -47,8 +47,8 @@ pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
         ));
     }
     let grants = roles.iter().map(|role| role.parse()).collect::<Result<Vec<Grant>, String>>();
-    let grants =
-        grants.map_err(|what| Failure::malformed(what, "write ROLE or ROLE:PREFIX, as in reader:order"))?;
+    let grants = grants
+        .map_err(|what| Failure::invalid_argument(what, "write ROLE or ROLE:PREFIX, as in reader:order"))?;
     let token = token_sha256.as_deref().map(read_hash).transpose()?;
     let change = AccessChange::Add { name: name.clone(), principal: Principal { token, grants, key: None } };
     submit(&app, &call, name, change).await
@@ -64,7 +64,10 @@ pub(crate) async fn revoke(app: App, call: Call) -> Result<Response, Failure> {
 pub(crate) async fn add_key(app: App, call: Call) -> Result<Response, Failure> {
     let AddKey { public_key } = call.json()?;
     let bytes = from_hex(&public_key).ok_or_else(|| {
-        Failure::malformed("`public_key` is not an Ed25519 key", "send 32 bytes as 64 lower-case hex digits")
+        Failure::invalid_argument(
+            "`public_key` is not an Ed25519 key",
+            "send 32 bytes as 64 lower-case hex digits",
+        )
     })?;
     let key = Some(PublicKey { bytes, cluster: app.cluster_id()? });
     change_key(&app, &call, key).await
@@ -108,7 +111,8 @@ async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> R
     call.allow(&["timeout"])?;
     let is_key = matches!(change, AccessChange::Key { .. });
     let command = Command::AccessBy { change, requester: requester(app, call) };
-    translate::check(&command)?.map_err(|rejection| Failure::malformed(rejection.detail, "send less"))?;
+    translate::check(&command)?
+        .map_err(|rejection| Failure::invalid_argument(rejection.detail, "send less"))?;
     app.needs_level("principals need", PRINCIPALS_LEVEL).await?;
     let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;
     let Reply::Table(changed) = proposed.map_err(|error| Failure::propose(&error))?.reply else {
@@ -116,13 +120,13 @@ async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> R
     };
     match changed.outcome {
         TableOutcome::Done => {}
-        TableOutcome::Exists if is_key => {
+        TableOutcome::AlreadyExists if is_key => {
             return Err(refused(
                 format!("{name} has another key"),
                 format!("run `quorate key revoke {name}` first"),
             ));
         }
-        TableOutcome::Exists => {
+        TableOutcome::AlreadyExists => {
             return Err(refused(
                 format!("there is another principal with the name {name} or with this token"),
                 format!("choose another name, or run `quorate token revoke {name}` first"),
@@ -165,7 +169,7 @@ fn read_hash(text: &str) -> Result<Hash, Failure> {
     let hash = bytes.filter(|_| text.bytes().all(|digit| digit.is_ascii_hexdigit()) && digits.1.is_empty());
     hash.and_then(|bytes| bytes.try_into().ok()).map(Hash).ok_or_else(|| {
         // The error message omits the value, because the caller may have sent the secret token instead of its hash.
-        Failure::malformed(
+        Failure::invalid_argument(
             "`token_sha256` is not a SHA-256",
             "send 64 hex digits, as `sha256sum` prints them",
         )

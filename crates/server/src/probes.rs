@@ -62,7 +62,7 @@ fn select(call: &Call, known: &[&str]) -> Result<Vec<String>, Failure> {
         .collect();
     match names.iter().find(|name| !known.contains(&name.as_str())) {
         None => Ok(names),
-        Some(name) => Err(Failure::malformed(
+        Some(name) => Err(Failure::invalid_argument(
             format!("invalid value {name:?} for the parameter exclude"),
             format!("the checks are: {}", known.join(", ")),
         )),

@@ -2,7 +2,7 @@
 
 use axum_core::response::{IntoResponse, Response};
 use hyper::http::{HeaderValue, StatusCode, header};
-use quorate::{ClusterError, ClusterRefusal, Fate, ProposeError, ReadError};
+use quorate::{ClusterError, ClusterRefusal, ProposeError, ReadError, WasApplied};
 use quorate_api::problem::{self, MEDIA_TYPE, Place, Problem, ProblemCode};
 use quorate_api::strict::json_fault;
 use quorate_api::text::plain_json;
@@ -24,14 +24,14 @@ impl Failure {
     }
 
     /// An invalid request.
-    pub(crate) fn malformed(detail: impl Into<String>, hint: impl Into<String>) -> Failure {
-        Failure::new(ProblemCode::Malformed, detail, hint)
+    pub(crate) fn invalid_argument(detail: impl Into<String>, hint: impl Into<String>) -> Failure {
+        Failure::new(ProblemCode::InvalidArgument, detail, hint)
     }
 
-    /// Builds the error for a request whose command was applied, but whose subsequent read failed. Its fate is `Applied`.
+    /// Builds the error for a request whose command was applied, but whose subsequent read failed. `applied` is `yes`.
     pub(crate) fn late_read(error: &ReadError) -> Failure {
         let mut failure = Failure::read(error);
-        failure.problem.fate = problem::Fate::Applied;
+        failure.problem.applied = problem::WasApplied::Yes;
         failure
     }
 
@@ -41,14 +41,14 @@ impl Failure {
     }
 
     /// Marks a request that was abandoned after it had been sent to the node, so it may still be applied.
-    pub(crate) fn with_unknown_fate(mut self) -> Failure {
-        self.problem.fate = problem::Fate::Unknown;
+    pub(crate) fn maybe_applied(mut self) -> Failure {
+        self.problem.applied = problem::WasApplied::Unknown;
         self
     }
 
     /// An invalid JSON body.
     pub(crate) fn json(error: &serde_json::Error) -> Failure {
-        let mut failure = Failure::malformed(
+        let mut failure = Failure::invalid_argument(
             format!("the body cannot be read: {}", json_fault(error)),
             "docs/http.md lists the fields of each request",
         );
@@ -81,15 +81,17 @@ impl Failure {
             ProposeError::Removed => (ProblemCode::Removed, ASK_MEMBER),
             ProposeError::TooLarge { .. } => (ProblemCode::TooLarge, "send less data with one proposal"),
             ProposeError::TimedOut => (ProblemCode::TimedOut, RETRY_SAME_ID),
-            ProposeError::Forgotten => (
-                ProblemCode::Forgotten,
+            ProposeError::RequestIdExpired => (
+                ProblemCode::RequestIdExpired,
                 "it was applied before, or never will be: read the instance to find out; new requests need a new session",
             ),
             ProposeError::SessionUnknown => (
                 ProblemCode::SessionUnknown,
                 "open the session with POST /v1/sessions; if it was open before, read the instance before you send the request again",
             ),
-            ProposeError::KeyReused => (ProblemCode::KeyReused, "use a new key for each different request"),
+            ProposeError::IdempotencyConflict => {
+                (ProblemCode::IdempotencyConflict, "use a new key for each different request")
+            }
             ProposeError::Malformed(_) | ProposeError::ReplyMalformed(_) => (
                 ProblemCode::Internal,
                 "the nodes of the cluster may run different versions, or a reply is too large",
@@ -98,7 +100,7 @@ impl Failure {
             ProposeError::Stopped { sent: true } => (ProblemCode::TimedOut, RETRY_SAME_ID),
         };
         let mut failure = Failure::new(code, error.to_string(), hint);
-        failure.problem.fate = fate(error.fate());
+        failure.problem.applied = applied(error.applied());
         failure
     }
 
@@ -137,27 +139,27 @@ impl Failure {
             ClusterError::Stopped { sent: false } => (ProblemCode::Stopping, "ask another node"),
         };
         let mut failure = Failure::new(code, error.to_string(), hint);
-        failure.problem.fate = fate(error.fate());
+        failure.problem.applied = applied(error.applied());
         failure
     }
 
     /// Converts the error of a state machine query into an error answer for the client.
     pub(crate) fn query(error: &QueryError) -> Failure {
         let (code, hint) = match error {
-            QueryError::UnknownMachine { .. } => {
-                (ProblemCode::UnknownMachine, "`GET /v1/machines` lists all".to_owned())
+            QueryError::MachineNotFound { .. } => {
+                (ProblemCode::MachineNotFound, "`GET /v1/machines` lists all".to_owned())
             }
             QueryError::UnknownVersion { .. } => {
-                (ProblemCode::UnknownMachine, "leave `version` out for the newest".to_owned())
+                (ProblemCode::MachineNotFound, "leave `version` out for the newest".to_owned())
             }
-            QueryError::UnknownInstance { machine, .. } => {
-                (ProblemCode::UnknownInstance, format!("`GET /v1/machines/{machine}/instances` lists all"))
+            QueryError::InstanceNotFound { machine, .. } => {
+                (ProblemCode::InstanceNotFound, format!("`GET /v1/machines/{machine}/instances` lists all"))
             }
             QueryError::UnknownState { machine, .. } => {
-                (ProblemCode::Malformed, format!("`GET /v1/machines/{machine}/count` names all states"))
+                (ProblemCode::InvalidArgument, format!("`GET /v1/machines/{machine}/count` names all states"))
             }
             QueryError::Condition { .. } => {
-                (ProblemCode::Malformed, "write it as in `where=ctx.amount > 100`".to_owned())
+                (ProblemCode::InvalidArgument, "write it as in `where=ctx.amount > 100`".to_owned())
             }
             QueryError::Gone => (
                 ProblemCode::Compacted,
@@ -171,13 +173,13 @@ impl Failure {
     }
 
     /// An internal error. The log of the server has the details.
-    pub(crate) fn internal(fate: problem::Fate) -> Failure {
+    pub(crate) fn internal(applied: problem::WasApplied) -> Failure {
         let mut failure = Failure::new(
             ProblemCode::Internal,
             "internal error of the server; its log has the details",
             "report it with the lines of the log around this time",
         );
-        failure.problem.fate = fate;
+        failure.problem.applied = applied;
         failure
     }
 
@@ -251,11 +253,11 @@ fn answer<T: Serialize>(status: u16, media_type: &'static str, body: &T) -> Resp
     response
 }
 
-fn fate(fate: Fate) -> problem::Fate {
-    match fate {
-        Fate::NotAccepted => problem::Fate::NotAccepted,
-        Fate::Unknown => problem::Fate::Unknown,
-        Fate::Applied => problem::Fate::Applied,
+fn applied(applied: WasApplied) -> problem::WasApplied {
+    match applied {
+        WasApplied::No => problem::WasApplied::No,
+        WasApplied::Unknown => problem::WasApplied::Unknown,
+        WasApplied::Yes => problem::WasApplied::Yes,
     }
 }
 
@@ -303,7 +305,7 @@ mod tests {
     fn row(error: &impl Debug, failure: &Failure) -> String {
         let problem = &failure.problem;
         let word = |value: serde_json::Value| value.as_str().expect("it is a word").to_owned();
-        let fate = word(serde_json::to_value(problem.fate).expect("a fate is a word"));
+        let applied = word(serde_json::to_value(problem.applied).expect("a applied is a word"));
         let code = word(serde_json::to_value(problem.code).expect("a code is a word"));
         let meaning = problem.meaning();
         assert!(!problem.detail.is_empty() && !problem.hint.is_empty(), "{error:?} has a detail and a hint");
@@ -311,7 +313,7 @@ mod tests {
         name.truncate(name.find(['(', '{']).unwrap_or(name.len()));
         let sent = if format!("{error:?}").contains("sent: true") { ", sent" } else { "" };
         let exit = meaning.exit.code();
-        format!("| `{}`{sent} | `{fate}` | {} `{code}` | {exit} |", name.trim(), meaning.status)
+        format!("| `{}`{sent} | `{applied}` | {} `{code}` | {exit} |", name.trim(), meaning.status)
     }
 
     /// All variants of `ProposeError`. A new variant breaks the match, as a reminder to add it to this list and to the documentation.
@@ -324,9 +326,9 @@ mod tests {
             | ProposeError::Removed
             | ProposeError::TooLarge { .. }
             | ProposeError::TimedOut
-            | ProposeError::Forgotten
+            | ProposeError::RequestIdExpired
             | ProposeError::SessionUnknown
-            | ProposeError::KeyReused
+            | ProposeError::IdempotencyConflict
             | ProposeError::Malformed(_)
             | ProposeError::ReplyMalformed(_)
             | ProposeError::Stopped { .. } => vec![
@@ -335,11 +337,11 @@ mod tests {
                 ProposeError::DiskFull,
                 ProposeError::Removed,
                 ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
-                ProposeError::KeyReused,
+                ProposeError::IdempotencyConflict,
                 ProposeError::Malformed("no".into()),
                 ProposeError::Stopped { sent: false },
                 ProposeError::TimedOut,
-                ProposeError::Forgotten,
+                ProposeError::RequestIdExpired,
                 ProposeError::SessionUnknown,
                 ProposeError::Stopped { sent: true },
                 ProposeError::ReplyMalformed("no".into()),
@@ -388,12 +390,12 @@ mod tests {
 
     /// Generates a table row for each error of a node, and checks that `docs/http.md` contains these rows.
     #[test]
-    fn every_error_of_a_node_has_a_fate_a_status_and_an_exit_code_in_the_documentation() {
+    fn every_error_of_a_node_has_a_commit_status_a_status_and_an_exit_code_in_the_documentation() {
         let mut table =
-            vec!["| error | fate | HTTP | exit code |".to_owned(), "|---|---|---|---|".to_owned()];
+            vec!["| error | applied | HTTP | exit code |".to_owned(), "|---|---|---|---|".to_owned()];
         table.extend(propose_errors().iter().map(|error| {
             let failure = Failure::propose(error);
-            assert_eq!(failure.problem.fate, super::fate(error.fate()), "{error:?}");
+            assert_eq!(failure.problem.applied, super::applied(error.applied()), "{error:?}");
             row(error, &failure)
         }));
         let of_propose = table.join("\n");
@@ -402,7 +404,7 @@ mod tests {
         let cluster = cluster_errors();
         let cluster = cluster.iter().map(|error| {
             let failure = Failure::cluster(error);
-            assert_eq!(failure.problem.fate, super::fate(error.fate()), "{error:?}");
+            assert_eq!(failure.problem.applied, super::applied(error.applied()), "{error:?}");
             row(error, &failure)
         });
         let of_cluster = cluster.collect::<Vec<_>>().join("\n");

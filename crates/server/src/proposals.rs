@@ -49,7 +49,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
 
 fn read(call: &Call) -> Result<Proposal, Failure> {
     Proposal::read(call.path("machine"), call.path("id"), call.json()?).ok_or_else(|| {
-        Failure::malformed(
+        Failure::invalid_argument(
             "a proposal needs exactly one of `event` and `to`; `force` is allowed only with `to` and without `data`",
             r#"send {"event": "start"} or {"to": "Running"}"#,
         )

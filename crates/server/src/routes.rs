@@ -603,7 +603,7 @@ pub(crate) mod tests {
         let (status, first) = guarded.ask("POST", create, &[one, key], r#"{"id":"a"}"#).await;
         assert_eq!(status, 201, "{first}");
         assert_eq!(guarded.ask("POST", create, &[one, key], r#"{"id":"a"}"#).await, (201, first));
-        // Another principal may use the same idempotency key for a different request, without the rejection `key_reused`.
+        // Another principal may use the same idempotency key for a different request, without the rejection `idempotency_conflict`.
         let (status, body) = guarded.ask("POST", create, &[other, key], r#"{"id":"b"}"#).await;
         assert_eq!(status, 201, "{body}");
 

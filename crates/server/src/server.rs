@@ -105,19 +105,19 @@ impl Server {
         mut config: ServerConfig,
         listeners: Listeners,
     ) -> Result<RunningServer, StartError> {
-        let mut faults = Vec::new();
-        config.check(&mut faults);
+        let mut errors = Vec::new();
+        config.check(&mut errors);
         if config.joined()?.is_none() && config.cluster.join.is_some() {
-            faults.push(
+            errors.push(
                 "cluster.join: this node was not added to the cluster yet; `quorate server --join` does it"
                     .to_owned(),
             );
         }
-        let tls = config.tls().map_err(|error| faults.push(format!("tls.certs: {error}"))).ok().flatten();
+        let tls = config.tls().map_err(|error| errors.push(format!("tls.certs: {error}"))).ok().flatten();
         let max_connections = fit_to_open_files(config.limits.max_connections_len);
-        let max_connections = max_connections.map_err(|error| faults.push(error)).unwrap_or_default();
-        if !faults.is_empty() {
-            return Err(StartError::Config(ConfigError { faults }));
+        let max_connections = max_connections.map_err(|error| errors.push(error)).unwrap_or_default();
+        if !errors.is_empty() {
+            return Err(StartError::Config(ConfigError { errors }));
         }
         if tls.is_none() && config.listen.insecure {
             tracing::warn!(

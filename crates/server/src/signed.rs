@@ -3,7 +3,7 @@
 use quorate::RequestId;
 use quorate_api::header::{IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_REQUEST};
 use quorate_api::history::HistoryRecord;
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::signed::{SignedText, from_hex};
 use quorate_machine::{CheckError, SignedProposal};
 
@@ -21,7 +21,7 @@ pub(crate) async fn admit(
 ) -> Result<(SignedProposal, RequestId), Failure> {
     for name in [IDEMPOTENCY_KEY, QUORATE_REQUEST, QUORATE_ACTOR] {
         if call.header(name)?.is_some() {
-            return Err(Failure::malformed(
+            return Err(Failure::invalid_argument(
                 format!("the header {name} is not signed"),
                 "leave it out: the signed text has the key and the name of the signer",
             ));
@@ -30,7 +30,7 @@ pub(crate) async fn admit(
     // `Call::json` also refuses duplicate JSON keys, which two programs could read differently.
     let SignedText { machine, id, by, .. } = call.json()?;
     let signature = from_hex(signature).ok_or_else(|| {
-        Failure::malformed(
+        Failure::invalid_argument(
             "Quorate-Signature is not an Ed25519 signature",
             "send 64 bytes as 128 lower-case hex digits",
         )
@@ -38,7 +38,7 @@ pub(crate) async fn admit(
     let text = String::from_utf8_lossy(&call.body).into_owned();
     let signed = SignedProposal { text, signature };
     let statement = signed.read().map_err(|error| match error {
-        CheckError::Malformed { .. } => Failure::malformed(error.to_string(), FORM),
+        CheckError::Malformed { .. } => Failure::invalid_argument(error.to_string(), FORM),
         CheckError::TooLarge { .. } => {
             Failure::new(ProblemCode::TooLarge, error.to_string(), "send less data")
         }
@@ -50,7 +50,7 @@ pub(crate) async fn admit(
         return Err(forbidden(format!("{by} signed the proposal, and {} sent it", caller.name)));
     }
     let table = table(app).await.map_err(|error| Failure::read(&error))?;
-    signed.verify(&statement, &table).map_err(|fault| forbidden(fault.to_string()))?;
+    signed.verify(&statement, &table).map_err(|error| forbidden(error.to_string()))?;
     Ok((signed, statement.request_id()))
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn complete(record: &mut HistoryRecord) -> Result<(), Failure> {
     let Some(proof) = &record.signed else { return Ok(()) };
     let text: SignedText = serde_json::from_str(&proof.text).map_err(|error| {
         tracing::error!(%error, "the signed text of a history record cannot be read");
-        Failure::internal(Fate::NotAccepted)
+        Failure::internal(WasApplied::No)
     })?;
     (record.actor, record.request_id, record.data) = (Some(text.by), Some(text.key), text.proposal.data);
     Ok(())
@@ -144,7 +144,7 @@ mod tests {
         ] {
             let (told, body) = ask(name, id, request, &[]).await;
             assert!(told == status && body.contains(why), "{why}: {told} {body}");
-            assert!(body.contains("not_accepted"), "it is refused before the log: {body}");
+            assert!(body.contains("no"), "it is refused before the log: {body}");
         }
         let (status, body) = ask("p0", "a", &signed, &[("quorate-actor", "bob")]).await;
         assert!(status == 400 && body.contains("not signed"), "{body}");
@@ -158,7 +158,7 @@ mod tests {
         assert!(first.0 == 200 && first.1.contains("Running"), "{first:?}");
         assert_eq!(ask("p0", "a", &signed, &[]).await, first);
         let (status, body) = ask("p0", "a", &with(&|text| text.until_ms = 9, 1), &[]).await;
-        assert!(status == 409 && body.contains("key_reused"), "{body}");
+        assert!(status == 409 && body.contains("idempotency_conflict"), "{body}");
         let (_, history) = guarded.ask("GET", &format!("{instances}/a/history"), &operator, "").await;
         assert!(history.contains(r#""actor":"p0","request_id":"k","signed":{"#), "{history}");
         guarded.server.shutdown().await;

@@ -20,7 +20,7 @@ pub(crate) async fn transfer(app: App, call: Call) -> Result<Response, Failure> 
     call.allow(&["timeout"])?;
     let wanted: Transfer = if call.body.is_empty() { Transfer::default() } else { call.json()? };
     if wanted.to == Some(0) {
-        return Err(Failure::malformed("`to`: there is no node 0", "node ids are numbers from 1"));
+        return Err(Failure::invalid_argument("`to`: there is no node 0", "node ids are numbers from 1"));
     }
     let leader = ask_leader(&app, &call, app.node.transfer_leadership(wanted.to)).await?;
     Ok(json(200, &LeaderIs { leader }))
@@ -35,7 +35,7 @@ pub(crate) async fn add(app: App, call: Call) -> Result<Response, Failure> {
         _ => Ok(()),
     });
     reachable.map_err(|what| {
-        Failure::malformed(
+        Failure::invalid_argument(
             format!("`peer`: {what}"),
             "send the address at which the members reach the new node",
         )
@@ -93,7 +93,7 @@ async fn ask_leader<T>(
         Err(reason) if reason.code() == ProblemCode::Removed => request.await,
         // Without a leader, only the node knows whether it has sent the request. It says so when its own timeout expires.
         Err(reason) if reason.code() == ProblemCode::NoLeader => request.await,
-        Err(reason) => return Err(reason.with_unknown_fate()),
+        Err(reason) => return Err(reason.maybe_applied()),
     };
     answer.unwrap_or(Err(ClusterError::TimedOut)).map_err(|error| Failure::cluster(&error))
 }
@@ -105,7 +105,7 @@ fn member(call: &Call) -> Result<u64, Failure> {
     let text = call.path("node");
     let number = text.parse().ok().filter(|id| *id > 0);
     number.ok_or_else(|| {
-        Failure::malformed(
+        Failure::invalid_argument(
             format!("invalid node id `{text}`"),
             "node ids are numbers from 1: `GET /v1/cluster` lists them",
         )

@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 use quorate::Node;
-use quorate_api::problem::Fate;
+use quorate_api::problem::WasApplied;
 
 use crate::problem::Failure;
 use crate::webhook_health::WebhookMetrics;
@@ -155,7 +155,7 @@ impl Telemetry {
         let mut page = String::new();
         text::encode(&mut page, &self.registry).map_err(|error| {
             tracing::error!(%error, "the metrics could not be written");
-            Failure::internal(Fate::NotAccepted)
+            Failure::internal(WasApplied::No)
         })?;
         Ok(([(header::CONTENT_TYPE, OPENMETRICS)], page).into_response())
     }
@@ -171,7 +171,7 @@ pub(crate) async fn guarded(handler: impl Future<Output = Result<Response, Failu
             Ok(poll) => poll.map(IntoResponse::into_response),
             Err(_) => {
                 tracing::error!("a handler panicked");
-                Poll::Ready(Failure::internal(Fate::Unknown).into_response())
+                Poll::Ready(Failure::internal(WasApplied::Unknown).into_response())
             }
         }
     })
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(answer.status(), 500);
         let body = answer.into_body().collect().await.unwrap().to_bytes();
         let text = String::from_utf8_lossy(&body).into_owned();
-        assert!(text.contains(r#""code":"internal""#) && text.contains(r#""fate":"unknown""#), "{text}");
+        assert!(text.contains(r#""code":"internal""#) && text.contains(r#""applied":"unknown""#), "{text}");
         assert!(!text.contains("secret"), "{text}");
         let fine = guarded(async { Ok("fine".into_response()) }).await;
         assert_eq!(fine.status(), 200);

@@ -45,7 +45,7 @@ pub(crate) fn command(caller: Option<&Arc<Caller>>, step: TransactionStep) -> Re
     if event.is_none() && to.is_none() {
         if data.is_some() || expect.is_some() {
             let what = "a step without `event` and `to` is a creation, which has no `data` and no `expect`";
-            return Err(Failure::malformed(what, "write `context` for a creation"));
+            return Err(Failure::invalid_argument(what, "write `context` for a creation"));
         }
         return Ok(Command::Create { machine, id, context: context.map(text) });
     }
@@ -53,7 +53,7 @@ pub(crate) fn command(caller: Option<&Arc<Caller>>, step: TransactionStep) -> Re
     let propose = Propose { event, to, force: None, data, expect };
     match Proposal::read(machine, id, propose).filter(|_| context.is_none()) {
         Some(proposal) => Ok(Command::Propose(Proposal { roles, ..proposal })),
-        None => Err(Failure::malformed(
+        None => Err(Failure::invalid_argument(
             "a proposal names either an event or a target state, not both, and has no `context`",
             r#"write {"machine":"job","id":"1","event":"start"}"#,
         )),

@@ -3,7 +3,7 @@
 use quorate::{ProposeError, Step, StepKind};
 use quorate_api::batch::LineOutcome;
 use quorate_api::outcome::{self, Creation, ExplainStep, Outcome, Rejection, RejectionCode};
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_machine::{CheckError, Command, Reply};
 use serde_json::{Map, Value};
 
@@ -14,7 +14,7 @@ use crate::telemetry::Telemetry;
 pub(crate) fn read_data(text: &str) -> Result<Map<String, Value>, Failure> {
     serde_json::from_str(text).map_err(|error| {
         tracing::error!(%error, "the data of a history record is not a JSON object");
-        Failure::internal(Fate::NotAccepted)
+        Failure::internal(WasApplied::No)
     })
 }
 
@@ -84,14 +84,14 @@ pub(crate) fn problem_word(code: ProblemCode) -> &'static str {
 /// The internal error for a reply that belongs to the wrong kind of command, which indicates a bug.
 pub(crate) fn strange_reply() -> Failure {
     tracing::error!("the registry answered with the reply of another command");
-    Failure::internal(Fate::Applied)
+    Failure::internal(WasApplied::Yes)
 }
 
 /// Checks a command before it is proposed. Returns `Err(failure)` if the command is malformed, and `Ok(Err(rejection))` if it is too large.
 pub(crate) fn check(command: &Command) -> Result<Result<(), Rejection>, Failure> {
     match command.check() {
         Ok(()) => Ok(Ok(())),
-        Err(CheckError::Malformed { detail }) => Err(Failure::malformed(
+        Err(CheckError::Malformed { detail }) => Err(Failure::invalid_argument(
             detail,
             "names: ASCII letters, digits, `_`, `-`; ids: any text without control characters",
         )),
@@ -101,17 +101,19 @@ pub(crate) fn check(command: &Command) -> Result<Result<(), Rejection>, Failure>
     }
 }
 
-/// Translates an error of the node. `KeyReused` and `TooLarge` become rejections; all other errors become error answers.
+/// Translates an error of the node. `IdempotencyConflict` and `TooLarge` become rejections; all other errors become error answers.
 pub(crate) fn refused(error: &ProposeError, telemetry: &Telemetry) -> Result<Rejection, Failure> {
     match error {
-        ProposeError::KeyReused => Ok(Rejection::new(RejectionCode::KeyReused, error.to_string())),
+        ProposeError::IdempotencyConflict => {
+            Ok(Rejection::new(RejectionCode::IdempotencyConflict, error.to_string()))
+        }
         ProposeError::TooLarge { .. } => Ok(Rejection::new(RejectionCode::TooLarge, error.to_string())),
         ProposeError::NoLeader { .. }
         | ProposeError::Overloaded
         | ProposeError::DiskFull
         | ProposeError::Removed
         | ProposeError::TimedOut
-        | ProposeError::Forgotten
+        | ProposeError::RequestIdExpired
         | ProposeError::SessionUnknown
         | ProposeError::Malformed(_)
         | ProposeError::ReplyMalformed(_)

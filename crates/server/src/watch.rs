@@ -31,7 +31,10 @@ pub(crate) async fn watch(app: App, call: Call) -> Result<Response, Failure> {
     // A browser sends its last position as `Last-Event-ID` when it reconnects.
     let from = call.header("last-event-id")?.filter(|id| !id.is_empty()).or(call.text("from"));
     let from = from.map(str::parse::<Position>).transpose().map_err(|error| {
-        Failure::malformed(error.to_string(), "send the `position` of the last event that you have received")
+        Failure::invalid_argument(
+            error.to_string(),
+            "send the `position` of the last event that you have received",
+        )
     })?;
     let interrupt = Interrupt::register(&app, &call)?;
     let reader = Reader::new(&app, filter, interrupt.guard(app.place(from)).await??);

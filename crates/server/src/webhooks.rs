@@ -71,7 +71,7 @@ pub(crate) fn statuses(app: &App, (webhooks, start): Progress, word: u32) -> Vec
 /// `PUT /v1/webhooks/{name}`: adds a webhook or replaces its settings.
 pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetWebhook { url, filter, paused, from } = call.json()?;
-    check_url(&url).map_err(|what| Failure::malformed(format!("`url`: {what}"), URL_HINT))?;
+    check_url(&url).map_err(|what| Failure::invalid_argument(format!("`url`: {what}"), URL_HINT))?;
     app.needs_level("webhooks need", FEED_LEVEL).await?;
     // Call `app.place` even if the client gave no start position, because the call also starts the change feed if necessary. The code below needs the
     // hash that identifies the feed, and only a started feed has that hash.
@@ -111,7 +111,7 @@ async fn change(app: &App, call: &Call, change: WebhookChange) -> Result<Respons
             let what = format!("there are {max_len} webhooks, and no more are allowed");
             Err(Failure::new(ProblemCode::LimitReached, what, "delete those that are not used"))
         }
-        TableOutcome::Exists
+        TableOutcome::AlreadyExists
         | TableOutcome::Invalid
         | TableOutcome::Forbidden
         | TableOutcome::NoOperator

@@ -29,8 +29,8 @@ export async function ask(path, body, patience = 10_000) {
     try {
       return await send(path, change);
     } catch (error) {
-      // An error without a fate has no response from the node. A later refusal says nothing about such an attempt.
-      unknown ||= (error.fate ?? "unknown") === "unknown";
+      // An error without a commit status has no response from the node. A later refusal says nothing about such an attempt.
+      unknown ||= (error.applied ?? "unknown") === "unknown";
       if (!(error instanceof Missing) || Date.now() - begun > patience) {
         if (unknown) error.message = `The change may have been applied. The last attempt failed: ${error.message}`;
         throw error;
@@ -51,11 +51,11 @@ async function send(path, request) {
   const type = answer.headers.get("content-type") ?? "";
   if (!type.includes("json")) return text;
   const value = JSON.parse(text, exact);
-  if (answer.status === 401) throw Object.assign(new Refused(value.detail), { fate: value.fate });
+  if (answer.status === 401) throw Object.assign(new Refused(value.detail), { applied: value.applied });
   if (!type.includes("problem")) return value;
   // Hide an error's hint if it suggests a GET request. Such a hint is meant for API clients, not for users of this page.
   const hint = value.hint.includes("`GET ") ? "" : ` ${value.hint}`;
-  throw Object.assign(new (PASSING.includes(value.code) ? Missing : Error)(`${value.detail}.${hint}`), { fate: value.fate });
+  throw Object.assign(new (PASSING.includes(value.code) ? Missing : Error)(`${value.detail}.${hint}`), { applied: value.applied });
 }
 
 /** A reviver for `JSON.parse` that prevents the rounding of large 64-bit integers. It works only in browsers that have `JSON.rawJSON`. */

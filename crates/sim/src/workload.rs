@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_machine::{Command, Expect, Proposal, Reply, Wish};
 use quorate_raft::types::{Index, NodeId};
-use quorate_replica::error::{Fate, ProposeError};
+use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::KEY_DELAY_MS;
 use quorate_replica::state_machine::Codec;
@@ -438,7 +438,7 @@ impl Client {
             | ProposeError::DiskFull
             | ProposeError::Removed
             | ProposeError::Stopped { sent: false } => {
-                assert!(error.fate() == Fate::NotAccepted, "what the API promises of {error:?}");
+                assert!(error.applied() == WasApplied::No, "what the API promises of {error:?}");
                 self.on_not_accepted(scene);
                 Ok(())
             }
@@ -446,12 +446,12 @@ impl Client {
                 self.pause(scene);
                 Ok(())
             }
-            ProposeError::Forgotten | ProposeError::SessionUnknown => {
+            ProposeError::RequestIdExpired | ProposeError::SessionUnknown => {
                 self.on_forgotten(scene);
                 Ok(())
             }
             ProposeError::TooLarge { .. }
-            | ProposeError::KeyReused
+            | ProposeError::IdempotencyConflict
             | ProposeError::Malformed(_)
             | ProposeError::ReplyMalformed(_) => self.broken(
                 "a sound request that was not answered yet is never refused for good",

@@ -60,7 +60,7 @@ impl Driver {
         Driver::Other(child, stdin, BufReader::new(stdout))
     }
 
-    /// Makes a call through the client. Returns the answer, or `{"code", "fate"}` for an error.
+    /// Makes a call through the client. Returns the answer, or `{"code", "commit status"}` for an error.
     pub(crate) async fn ask(&mut self, call: &str, mut fields: Value) -> Value {
         let (_, stdin, stdout) = match self {
             Driver::Rust(client, watch) => return ask_rust(client, watch, call, &fields).await,
@@ -88,8 +88,10 @@ impl Drop for Driver {
 fn told<T: Serialize>(answer: Result<T, ClientError>) -> Value {
     match answer {
         Ok(answer) => serde_json::to_value(answer).expect("it is JSON"),
-        Err(ClientError::Refused { problem, .. }) => json!({ "code": problem.code, "fate": problem.fate }),
-        Err(error) => json!({ "detail": error.to_string(), "fate": error.fate() }),
+        Err(ClientError::Refused { problem, .. }) => {
+            json!({ "code": problem.code, "applied": problem.applied })
+        }
+        Err(error) => json!({ "detail": error.to_string(), "applied": error.applied() }),
     }
 }
 
@@ -255,7 +257,7 @@ async fn behaves(client: &mut Driver, cluster: &mut Cluster) {
     let conflict = json!({ "machine": "job", "id": "1", "event": "start", "revision": 7 });
     assert_eq!(client.ask("propose", conflict).await["code"], "conflict");
     let unknown = client.ask("get", json!({ "machine": "jobs", "id": "1" })).await;
-    assert_eq!(unknown, json!({ "code": "unknown_machine", "fate": "not_accepted" }));
+    assert_eq!(unknown, json!({ "code": "machine_not_found", "applied": "no" }));
     let taken = client
         .ask("take", json!({ "machine": "job", "state": "Queued", "event": "start", "wait_ms": 5000 }))
         .await;

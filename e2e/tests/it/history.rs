@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate_api::history::HistoryKind;
 use quorate_api::outcome::{self, Creation, Outcome};
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_client::{Client, ClientError};
 use quorate_sim::check::linearizable::history::{
     Answer, Call, Event, History, Kind, Object, Operation, Phase, Standing,
@@ -120,7 +120,7 @@ impl Process {
         self.call(id, Call::Read);
         let told = match client.instance("lifecycle", id).await {
             Ok(instance) => Answer::Standing(Some(standing(&instance.state, instance.revision))),
-            Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::UnknownInstance => {
+            Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
                 Answer::Standing(None)
             }
             // A read changes nothing, so a failed read can be recorded as refused.
@@ -252,7 +252,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     let mut from = Some(1);
     while from.is_some() {
         let page = match client.history("lifecycle", id, from, Some(500)).await {
-            Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::UnknownInstance => {
+            Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
                 return None;
             }
             page => page.expect("every node serves reads"),
@@ -306,8 +306,8 @@ fn rejected(rejection: &outcome::Rejection) -> Answer {
 
 /// Converts a client error for the linearizability check: `Refused` if the call was not accepted, `None` if it may take effect or has done so.
 fn refused(error: &ClientError) -> Option<Answer> {
-    match error.fate() {
-        Fate::NotAccepted => Some(Answer::Refused),
-        Fate::Unknown | Fate::Applied => None,
+    match error.applied() {
+        WasApplied::No => Some(Answer::Refused),
+        WasApplied::Unknown | WasApplied::Yes => None,
     }
 }

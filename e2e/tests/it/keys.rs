@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::{Creation, Outcome};
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError, DefinitionFormat, RequestId, WriteOptions};
 use quorate_e2e::clock::Clocks;
@@ -93,7 +93,7 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
 }
 
 /// A client retries a request whose answer was evicted from the table of idempotency keys. The request must not be applied again. The error must
-/// report an unknown outcome, because `not_accepted` would make the client resend the request with a new key. The test is slow: filling the table
+/// report an unknown outcome, because `no` would make the client resend the request with a new key. The test is slow: filling the table
 /// takes 524,288 writes. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs minutes for half a million writes"]
@@ -125,7 +125,7 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     let ClientError::Refused { problem, .. } = again.expect_err("its answer was evicted") else {
         panic!("the client is told that the answer is forgotten")
     };
-    assert_eq!((problem.code, problem.fate), (ProblemCode::Forgotten, Fate::Unknown));
+    assert_eq!((problem.code, problem.applied), (ProblemCode::RequestIdExpired, WasApplied::Unknown));
     assert_eq!(
         client.instance("lifecycle", "job").await.expect("it is there").revision,
         2,

@@ -212,7 +212,7 @@ impl OwnClient {
 
     fn took(&self, begin: Instant) {
         let ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.tally.slowest_ms.max_fetch(ms, Ordering::Relaxed);
+        self.tally.slowest_ms.fetch_max(ms, Ordering::Relaxed);
     }
 
     async fn failed(&self) {

@@ -18,7 +18,7 @@ struct Scenario {
     /// The script of each endpoint: one step for each request, and the last step repeats. An empty script is a port without a listener.
     /// See [`Node::respond`] for the steps.
     endpoints: &'static [&'static [&'static str]],
-    /// The result of each call: `ok`, `rejected` or the fate of the error. A batch has one word for each line, in brackets; runs are written `ok*9`.
+    /// The result of each call: `ok`, `rejected` or the commit status of the error. A batch has one word for each line, in brackets; runs are written `ok*9`.
     results: &'static str,
     /// The numbers of the batch lines in each request, or `""` if they are not checked.
     sent: &'static str,
@@ -36,9 +36,9 @@ const fn scenario(
 
 #[rustfmt::skip]
 const SCENARIOS: &[Scenario] = &[
-    // The fate of an error covers all attempts.
-    scenario("a refusal", "propose", &[&["unauthenticated"]], "not_accepted", ""),
-    scenario("refusals only", "propose", &[&[], &["no_leader", "unauthenticated"]], "not_accepted", ""),
+    // The commit status of an error covers all attempts.
+    scenario("a refusal", "propose", &[&["unauthenticated"]], "no", ""),
+    scenario("refusals only", "propose", &[&[], &["no_leader", "unauthenticated"]], "no", ""),
     scenario("a refusal after a timeout", "propose", &[&["timed_out", "unauthenticated"]], "unknown", ""),
     scenario("a refusal after a lost response", "create", &[&["hang_up", "no_leader", "unauthenticated"]], "unknown", ""),
     scenario("a refused definition after a lost response", "apply", &[&["hang_up", "unauthenticated"]], "unknown", ""),
@@ -48,9 +48,9 @@ const SCENARIOS: &[Scenario] = &[
     scenario("a rejection outside the log", "propose", &[&["rejected_early"]], "rejected", ""),
     scenario("a rejection outside the log after a timeout", "propose", &[&["timed_out", "rejected_early"]], "unknown", ""),
     scenario("a rejection from the log after a timeout", "propose", &[&["timed_out", "rejected"]], "rejected", ""),
-    scenario("applied after a timeout", "propose", &[&["timed_out", "internal"]], "applied", ""),
-    scenario("a response that is not JSON", "propose,get", &[&["html"]], "unknown,not_accepted", ""),
-    scenario("a read is never unknown", "get", &[&["hang_up", "bad_gateway", "unauthenticated"]], "not_accepted", ""),
+    scenario("applied after a timeout", "propose", &[&["timed_out", "internal"]], "yes", ""),
+    scenario("a response that is not JSON", "propose,get", &[&["html"]], "unknown,no", ""),
+    scenario("a read is never unknown", "get", &[&["hang_up", "bad_gateway", "unauthenticated"]], "no", ""),
     scenario("giving up after a timeout", "propose", &[&["timed_out", "no_leader"]], "unknown", ""),
     // Failover.
     scenario("a dead endpoint", "propose", &[&[], &["ok"]], "ok", ""),
@@ -64,20 +64,20 @@ const SCENARIOS: &[Scenario] = &[
     scenario("a slow batch is sent once", "batch 50", &[&["trickle"], &["unauthenticated"]], "[ok*50]", ""),
     // Batches.
     scenario("lines that time out", "batch a b a c", &[&["lines timed_out ok not_ready ok complete", "ok"]], "[ok*4]", "1 2 3 4|1 3"),
-    scenario("an invalid line", "batch a b", &[&["lines malformed ok complete"]], "[not_accepted ok]", "1 2"),
+    scenario("an invalid line", "batch a b", &[&["lines invalid_argument ok complete"]], "[no ok]", "1 2"),
     // `fetch` of Node 20.20.2 reports no error for this cut, because the chunked response has `Connection: close`.
     scenario("a broken connection", "batch a b c", &[&["lines ok hang_up", "ok"]], "[ok*3]", "1 2 3|2 3"),
     scenario("a cut within a line", "batch a b c", &[&["lines ok half", "ok"]], "[ok*3]", "1 2 3|2 3"),
     scenario("no end line", "batch a b c", &[&["lines ok", "ok"]], "[ok*3]", "1 2 3|2 3"),
     scenario("a node that stops", "batch a b c", &[&["lines ok end:stopping", "ok"]], "[ok*3]", "1 2 3|2 3"),
     scenario("a cut in a long batch", "batch 1001", &[&["lines ok", "ok"]], "[ok*1001]", ""),
-    scenario("a refusal in a long batch", "batch 1001", &[&["lines ok end:unauthenticated"]], "[ok not_accepted*1000]", ""),
-    scenario("a refused batch", "batch a b", &[&["unauthenticated"]], "not_accepted", "1 2"),
+    scenario("a refusal in a long batch", "batch 1001", &[&["lines ok end:unauthenticated"]], "[ok no*1000]", ""),
+    scenario("a refused batch", "batch a b", &[&["unauthenticated"]], "no", "1 2"),
     scenario("a refused batch after a cut", "batch a b", &[&["lines hang_up", "unauthenticated"]], "unknown", "1 2|1 2"),
     scenario("refused lines after a lost response", "batch a b", &[&["hang_up", "lines forbidden ok complete"]], "[unknown ok]", "1 2|1 2"),
     scenario("a line rejected outside the log after a timeout", "batch a", &[&["lines timed_out complete", "lines rejected_early complete"]], "[unknown]", "1|1"),
-    scenario("each line has its own fate", "batch a b c", &[&["lines ok timed_out overloaded complete", "unauthenticated"]], "[ok unknown not_accepted]", "1 2 3|2 3"),
-    scenario("a retry never follows a later line of its instance", "batch a a b", &[&["lines overloaded ok overloaded complete", "ok"]], "[not_accepted ok*2]", "1 2 3|3"),
+    scenario("each line has its own applied", "batch a b c", &[&["lines ok timed_out overloaded complete", "unauthenticated"]], "[ok unknown no]", "1 2 3|2 3"),
+    scenario("a retry never follows a later line of its instance", "batch a a b", &[&["lines overloaded ok overloaded complete", "ok"]], "[no ok*2]", "1 2 3|3"),
     scenario("a missing line number", "batch a b c", &[&["lines ok skip ok complete"]], "unknown", "1 2 3"),
     scenario("a complete batch that is too short", "batch a b c", &[&["lines ok ok complete"]], "unknown", "1 2 3"),
     scenario("a batch response that is not JSON", "batch a", &[&["html"]], "unknown", "1"),
@@ -131,7 +131,7 @@ async fn check(language: &str) {
 async fn run(driver: &mut Driver, call: &str) -> String {
     let word = |result: &Value| match result["outcome"].as_str() {
         Some("committed") => "ok".to_owned(),
-        other => other.or(result["fate"].as_str()).map_or_else(|| result.to_string(), str::to_owned),
+        other => other.or(result["applied"].as_str()).map_or_else(|| result.to_string(), str::to_owned),
     };
     let Some(ids) = call.strip_prefix("batch ") else {
         let fields = match call {
@@ -256,7 +256,7 @@ impl Node {
                 let (status, body) = response(name, "e");
                 (
                     status,
-                    if body.contains("fate") { "application/problem+json" } else { "application/json" },
+                    if body.contains("applied") { "application/problem+json" } else { "application/json" },
                     body,
                 )
             }
@@ -305,8 +305,8 @@ fn stream_lines(
 
 /// The status and the body of an outcome or of the error with this code.
 fn response(name: &str, event: &str) -> (u16, String) {
-    let problem = |status, fate| {
-        (status, json!({ "code": name, "detail": "d", "hint": "h", "fate": fate }).to_string())
+    let problem = |status, applied| {
+        (status, json!({ "code": name, "detail": "d", "hint": "h", "applied": applied }).to_string())
     };
     let entry = r#""revision":2,"version":1,"index":9,"term":1"#;
     match name {
@@ -314,16 +314,16 @@ fn response(name: &str, event: &str) -> (u16, String) {
         "none" => (200, r#"{"outcome":"none","after":1}"#.to_owned()),
         "rejected" => (409, format!(r#"{{"outcome":"rejected","code":"final","detail":"d",{entry}}}"#)),
         "rejected_early" => (413, r#"{"outcome":"rejected","code":"too_large","detail":"d"}"#.to_owned()),
-        "malformed" => problem(400, "not_accepted"),
-        "unauthenticated" => problem(401, "not_accepted"),
-        "forbidden" => problem(403, "not_accepted"),
-        "overloaded" => problem(429, "not_accepted"),
-        "internal" => problem(500, "applied"),
-        "no_leader" | "disk_full" | "not_ready" | "stopping" => problem(503, "not_accepted"),
+        "invalid_argument" => problem(400, "no"),
+        "unauthenticated" => problem(401, "no"),
+        "forbidden" => problem(403, "no"),
+        "overloaded" => problem(429, "no"),
+        "internal" => problem(500, "yes"),
+        "no_leader" | "disk_full" | "not_ready" | "stopping" => problem(503, "no"),
         "timed_out" => problem(504, "unknown"),
         other => panic!("there is no response {other}"),
     }
 }
 
 /// Every scripted endpoint is a follower.
-const HEADERS: &str = "connection: close\r\nquorate-leads: false\r\n";
+const HEADERS: &str = "connection: close\r\nquorate-is-leader: false\r\n";

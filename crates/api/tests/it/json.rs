@@ -32,7 +32,7 @@ fn outcomes_of_a_proposal() {
     check::<Answer>(
         r#"{"outcome":"ignored","event":"stop","state":"Init","revision":8,"version":1,"index":10454,"term":4}"#,
     );
-    check::<Answer>(r#"{"outcome":"rejected","code":"key_reused","detail":"other body"}"#);
+    check::<Answer>(r#"{"outcome":"rejected","code":"idempotency_conflict","detail":"other body"}"#);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn creations() {
             "index":7,"term":1}"#,
     );
     check::<Creation>(
-        r#"{"outcome":"rejected","code":"exists","detail":"job/42 exists","state":"Running",
+        r#"{"outcome":"rejected","code":"already_exists","detail":"job/42 exists","state":"Running",
             "allowed":["fail","stop"],"revision":2,"index":8,"term":1}"#,
     );
 }
@@ -118,15 +118,15 @@ fn cluster_with_one_node_missing() {
 #[test]
 fn problems() {
     check::<Problem>(
-        r#"{"code":"no_leader","detail":"no leader is known","hint":"try again","fate":"not_accepted"}"#,
+        r#"{"code":"no_leader","detail":"no leader is known","hint":"try again","applied":"no"}"#,
     );
     check::<Problem>(
-        r#"{"code":"malformed","detail":"expected `,`","hint":"correct the body","fate":"not_accepted",
+        r#"{"code":"invalid_argument","detail":"expected `,`","hint":"correct the body","applied":"no",
             "place":{"line":1,"column":9}}"#,
     );
     check::<Problem>(
-        r#"{"code":"invalid_definition","detail":"1 fault","hint":"correct it","fate":"not_accepted",
-            "faults":[{"line":1,"column":2,"path":"states","message":"m","hint":"h","rendered":"r"}]}"#,
+        r#"{"code":"invalid_definition","detail":"1 error","hint":"correct it","applied":"no",
+            "errors":[{"line":1,"column":2,"path":"states","message":"m","hint":"h","rendered":"r"}]}"#,
     );
 }
 
@@ -134,7 +134,7 @@ fn problems() {
 #[test]
 fn a_problem_code_of_a_newer_server_is_read_as_other() {
     let problem: Problem = serde_json::from_str(
-        r#"{"code":"on_fire","detail":"d","hint":"h","fate":"unknown","since":"tomorrow"}"#,
+        r#"{"code":"on_fire","detail":"d","hint":"h","applied":"unknown","since":"tomorrow"}"#,
     )
     .unwrap();
     assert_eq!(problem.code, ProblemCode::Other);

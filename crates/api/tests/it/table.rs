@@ -2,7 +2,7 @@
 
 use quorate_api::meaning::{Exit, Meaning};
 use quorate_api::outcome::RejectionCode;
-use quorate_api::problem::{Fate, Problem, ProblemCode};
+use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 
 /// `docs/http.md` must list every rejection code with its HTTP status and exit code. The test also checks that `RejectionCode::TABLE` is in the order
 /// of the enum's variants.
@@ -20,12 +20,12 @@ fn every_rejection_has_its_documented_status_and_exit_code() {
 #[test]
 fn problems_have_their_documented_status_and_exit_code() {
     for (code, status, exit) in [
-        (ProblemCode::Malformed, 400, Exit::Usage),
+        (ProblemCode::InvalidArgument, 400, Exit::Usage),
         (ProblemCode::UnknownRoute, 404, Exit::Error),
         (ProblemCode::MethodNotAllowed, 405, Exit::Error),
-        (ProblemCode::UnknownInstance, 404, Exit::NotFound),
-        (ProblemCode::TooSlow, 408, Exit::Unavailable),
-        (ProblemCode::KeyReused, 409, Exit::Conflict),
+        (ProblemCode::InstanceNotFound, 404, Exit::NotFound),
+        (ProblemCode::RequestTimeout, 408, Exit::Unavailable),
+        (ProblemCode::IdempotencyConflict, 409, Exit::Conflict),
         (ProblemCode::LimitReached, 409, Exit::Rejected),
         (ProblemCode::Refused, 409, Exit::Rejected),
         (ProblemCode::Compacted, 410, Exit::Error),
@@ -35,10 +35,10 @@ fn problems_have_their_documented_status_and_exit_code() {
         (ProblemCode::UnknownHost, 421, Exit::Usage),
         (ProblemCode::Internal, 500, Exit::Error),
         (ProblemCode::NotReady, 503, Exit::Unavailable),
-        (ProblemCode::Forgotten, 504, Exit::Unknown),
+        (ProblemCode::RequestIdExpired, 504, Exit::Unknown),
         (ProblemCode::SessionUnknown, 504, Exit::Unknown),
         (ProblemCode::Other, 500, Exit::Error),
-        (ProblemCode::UnknownMachine, 404, Exit::NotFound),
+        (ProblemCode::MachineNotFound, 404, Exit::NotFound),
         (ProblemCode::VersionConflict, 409, Exit::Conflict),
         (ProblemCode::TooLarge, 413, Exit::Usage),
         (ProblemCode::InvalidDefinition, 422, Exit::Error),
@@ -55,14 +55,14 @@ fn problems_have_their_documented_status_and_exit_code() {
 
 /// If a failed command was applied or may have been, the exit code must say so. Otherwise a script could retry and apply the command twice.
 #[test]
-fn the_exit_code_tells_the_fate_before_the_kind_of_the_problem() {
+fn the_exit_code_tells_the_commit_status_before_the_kind_of_the_problem() {
     for code in [ProblemCode::Internal, ProblemCode::NoLeader, ProblemCode::TimedOut, ProblemCode::Other] {
-        for (fate, exit) in [
-            (Fate::NotAccepted, code.meaning().exit),
-            (Fate::Unknown, Exit::Unknown),
-            (Fate::Applied, Exit::Applied),
+        for (applied, exit) in [
+            (WasApplied::No, code.meaning().exit),
+            (WasApplied::Unknown, Exit::Unknown),
+            (WasApplied::Yes, Exit::Applied),
         ] {
-            let problem = Problem { fate, ..Problem::new(code, "d", "h") };
+            let problem = Problem { applied, ..Problem::new(code, "d", "h") };
             assert_eq!((problem.meaning().status, problem.meaning().exit), (code.meaning().status, exit));
         }
     }

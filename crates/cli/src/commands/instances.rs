@@ -61,7 +61,9 @@ pub(crate) async fn create(
             }
             let hint = match creation.meaning().exit {
                 Exit::NotFound => context.similar_machine(&machine, &rejection.detail).await,
-                Exit::Conflict if rejection.code == RejectionCode::KeyReused => Some(NEW_KEY.to_owned()),
+                Exit::Conflict if rejection.code == RejectionCode::IdempotencyConflict => {
+                    Some(NEW_KEY.to_owned())
+                }
                 Exit::Conflict => Some(format!("`quorate get {target}` shows it")),
                 Exit::Ok
                 | Exit::Error

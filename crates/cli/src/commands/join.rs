@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use quorate::{Level, bind_listener};
 use quorate_api::cluster::{AddMember, ClusterStatus, MemberAdded};
 use quorate_api::meaning::Exit;
-use quorate_api::problem::Fate;
+use quorate_api::problem::WasApplied;
 use quorate_client::{Client, ClientConfig, ClientError, Endpoint, FailureKind};
 use quorate_server::{Listeners, Origin, ServerConfig};
 use quorate_tls::Tls;
@@ -73,7 +73,7 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
     };
     write_note(&note_file, &add.peer).map_err(|error| unwritable(config, &error))?;
     let added = match client.add_member(&add).await {
-        Err(error) if error.fate() == Fate::Unknown => found_added(&client, add, error).await?,
+        Err(error) if error.applied() == WasApplied::Unknown => found_added(&client, add, error).await?,
         Err(error @ ClientError::Refused { .. }) => {
             // The join was refused, so remove the marker file `JOINING` if this run created it.
             if asked_before.is_none() {

@@ -42,11 +42,11 @@ struct CheckReport {
     /// The reason why the file was not read.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
-    faults: Vec<quorate_api::definition::Fault>,
-    warnings: Vec<quorate_api::definition::Fault>,
+    errors: Vec<quorate_api::definition::DefinitionError>,
+    warnings: Vec<quorate_api::definition::DefinitionError>,
 }
 
-/// `check FILE...`. It writes faults and warnings to stderr and a row for each file to stdout.
+/// `check FILE...`. It writes errors and warnings to stderr and a row for each file to stdout.
 pub(crate) fn check(output: &mut Output, arguments: CheckArgs) -> Result<Exit, Failure> {
     let CheckArgs { files, strict, run, context } = arguments;
     if let Some(steps) = run {
@@ -82,7 +82,7 @@ pub(crate) fn check(output: &mut Output, arguments: CheckArgs) -> Result<Exit, F
         OutputFormat::Jsonl => reports.iter().try_for_each(|report| output.value(report))?,
         OutputFormat::Table => {
             let rows = reports.iter().map(CheckReport::row).collect();
-            output.table(&["FILE", "RESULT", "MACHINE", "VERSION", "FAULTS", "WARNINGS"], rows)?;
+            output.table(&["FILE", "RESULT", "MACHINE", "VERSION", "ERRORS", "WARNINGS"], rows)?;
         }
     }
     if reports.len() > 1 && !all_ok {
@@ -107,7 +107,7 @@ fn rehearse(
     source.tell();
     match &source.checked.definition {
         Some(definition) => rehearse::rehearse(output, definition, context, steps),
-        None => Err(Failure::new(Exit::Error, "the definition has faults")),
+        None => Err(Failure::new(Exit::Error, "the definition has errors")),
     }
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn apply(context: &mut Context, files: &[PathBuf]) -> Result<Ex
     sources.iter().for_each(DefinitionFile::tell);
     let definitions = sources.iter().map(|source| source.checked.definition.clone());
     let Some(definitions) = definitions.collect::<Option<Vec<Arc<Definition>>>>() else {
-        return Err(Failure::new(Exit::Error, "nothing was applied: a definition has faults")
+        return Err(Failure::new(Exit::Error, "nothing was applied: a definition has errors")
             .hint("`quorate check FILE` checks without a cluster"));
     };
     let mut all = Vec::new();
@@ -225,7 +225,7 @@ pub(crate) async fn diagram(
     let file = DefinitionFile::read(Path::new(source))?;
     file.tell();
     let Some(definition) = &file.checked.definition else {
-        return Err(Failure::new(Exit::Error, "the definition has faults"));
+        return Err(Failure::new(Exit::Error, "the definition has errors"));
     };
     output.line(draw(definition, &Counts::new()).trim_end())?;
     Ok(Exit::Ok)
@@ -254,9 +254,9 @@ impl DefinitionFile {
         Ok(DefinitionFile { path: path.to_owned(), text, format, checked })
     }
 
-    /// Writes faults and warnings to stderr.
+    /// Writes errors and warnings to stderr.
     fn tell(&self) {
-        for diagnostic in self.checked.faults.iter().chain(&self.checked.warnings) {
+        for diagnostic in self.checked.errors.iter().chain(&self.checked.warnings) {
             note(diagnostic.render(&self.path.to_string_lossy(), &self.text).trim_end());
             note("");
         }
@@ -264,7 +264,7 @@ impl DefinitionFile {
 
     fn report(&self) -> CheckReport {
         let file = self.path.to_string_lossy();
-        let fault = |diagnostic: &Diagnostic| diagnostic.fault(&file, &self.text);
+        let error = |diagnostic: &Diagnostic| diagnostic.error(&file, &self.text);
         let definition = self.checked.definition.as_deref();
         CheckReport {
             file: self.path.to_string_lossy().into_owned(),
@@ -273,8 +273,8 @@ impl DefinitionFile {
             version: definition.map(Definition::version),
             hash: definition.map(|definition| definition.hash().to_string()),
             error: None,
-            faults: self.checked.faults.iter().map(fault).collect(),
-            warnings: self.checked.warnings.iter().map(fault).collect(),
+            errors: self.checked.errors.iter().map(error).collect(),
+            warnings: self.checked.warnings.iter().map(error).collect(),
         }
     }
 }
@@ -288,7 +288,7 @@ impl CheckReport {
             version: None,
             hash: None,
             error: Some(failure.what.clone()),
-            faults: Vec::new(),
+            errors: Vec::new(),
             warnings: Vec::new(),
         }
     }
@@ -304,7 +304,7 @@ impl CheckReport {
             .to_owned(),
             self.machine.clone().unwrap_or_default(),
             self.version.map(|version| version.to_string()).unwrap_or_default(),
-            self.faults.len().to_string(),
+            self.errors.len().to_string(),
             self.warnings.len().to_string(),
         ]
     }

@@ -2,7 +2,7 @@
 
 use quorate_api::meaning::Exit;
 use quorate_api::migration::{MigrationPlan, MigrationRow};
-use quorate_api::problem::Fate;
+use quorate_api::problem::WasApplied;
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -26,7 +26,7 @@ pub(crate) async fn migrate(context: &mut Context, machine: &str, dry_run: bool)
             .hint("apply a new version with a `migrate` section for them: docs/machines.md shows how"));
     }
     if dry_run {
-        let is_complete = plan.rows.iter().all(|row| row.fault.is_none());
+        let is_complete = plan.rows.iter().all(|row| row.error.is_none());
         return Ok(if is_complete { Exit::Ok } else { Exit::Error });
     }
     let all: u64 = plan.rows.iter().map(|row| row.instances).sum();
@@ -36,7 +36,7 @@ pub(crate) async fn migrate(context: &mut Context, machine: &str, dry_run: bool)
             Ok(batch) => batch,
             Err(error) => {
                 // Do not say that nothing was changed if earlier batches have moved instances.
-                let failure = match moved > 0 && error.fate() == Fate::NotAccepted {
+                let failure = match moved > 0 && error.applied() == WasApplied::No {
                     true => Failure::new(
                         Exit::Error,
                         format!("stopped after {} instances: {}", number(moved), Failure::from(error).what),
@@ -79,9 +79,9 @@ fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), Failure> {
         return Ok(());
     }
     let row = |row: &MigrationRow| {
-        let to = match (&row.to, &row.fault) {
-            (Some(to), Some(fault)) => format!("{to}, but not {fault}"),
-            (to, fault) => to.clone().or_else(|| fault.clone()).unwrap_or_default(),
+        let to = match (&row.to, &row.error) {
+            (Some(to), Some(error)) => format!("{to}, but not {error}"),
+            (to, error) => to.clone().or_else(|| error.clone()).unwrap_or_default(),
         };
         vec![row.version.to_string(), row.state.clone(), number(row.instances), to]
     };

@@ -49,7 +49,7 @@ pub(crate) async fn propose(context: &mut Context, arguments: ProposeArgs) -> Re
         if context.output.is_table() { tell(context, &answer) } else { context.output.value(&answer) };
     shown.map_err(Failure::after_the_answer)?;
     if let Outcome::Rejected(rejection) = &answer.outcome {
-        let hint = if arguments.sign.is_some() && rejection.code == RejectionCode::KeyReused {
+        let hint = if arguments.sign.is_some() && rejection.code == RejectionCode::IdempotencyConflict {
             Some(
                 "to repeat a signed proposal, give the same --until too; for another one choose a new key"
                     .to_owned(),
@@ -93,7 +93,7 @@ pub(crate) fn json_object(flag: &str, text: &str) -> Result<Map<String, Value>, 
         Failure::usage(format!("{flag} is not a JSON object: {}", json_fault(&error)))
             .hint(format!(r#"write it as in {flag} '{{"owner":"ann"}}'"#))
     })?;
-    check_json(text).map_err(|fault| Failure::usage(format!("{flag}: {fault}")))?;
+    check_json(text).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
     Ok(object)
 }
 
@@ -159,9 +159,9 @@ async fn advice(
 ) -> Option<String> {
     let Target { machine, id } = target;
     let code = rejection.code;
-    if code == RejectionCode::UnknownMachine {
+    if code == RejectionCode::MachineNotFound {
         context.similar_machine(machine, &rejection.detail).await
-    } else if code == RejectionCode::UnknownInstance {
+    } else if code == RejectionCode::InstanceNotFound {
         Some(format!("`quorate create {machine}/{id}` creates it"))
     } else if code == RejectionCode::UnknownEvent || code == RejectionCode::NoTransition {
         let (event, state) = (propose.event.as_deref(), propose.to.as_deref());
@@ -169,7 +169,7 @@ async fn advice(
         similar.or_else(|| allowed(rejection))
     } else if code == RejectionCode::Conflict {
         Some(format!("`quorate get {machine}/{id}` shows the present state"))
-    } else if code == RejectionCode::KeyReused {
+    } else if code == RejectionCode::IdempotencyConflict {
         Some(NEW_KEY.to_owned())
     } else {
         None

@@ -107,7 +107,7 @@ pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
 /// The failure for invalid settings.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(crate) fn invalid(error: ConfigError) -> Failure {
-    Failure::usage(error.faults.join("\n")).hint(
+    Failure::usage(error.errors.join("\n")).hint(
         "docs/cli.md lists the sources of settings: the file, variables such as QUORATE_NODE__ID, and flags",
     )
 }

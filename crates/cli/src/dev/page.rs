@@ -13,7 +13,7 @@ use hyper::http::uri::PathAndQuery;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, StatusCode, Version, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_api::problem::{Fate, MEDIA_TYPE, Problem, ProblemCode};
+use quorate_api::problem::{MEDIA_TYPE, Problem, ProblemCode, WasApplied};
 use quorate_server::console_file;
 use serde::Serialize;
 use tokio::net::{TcpListener, TcpStream};
@@ -154,7 +154,7 @@ async fn pass_on(nodes: &Nodes, mut request: Request) -> Response {
         return match sender.send_request(request).await {
             Ok(response) => response.map(Body::new),
             Err(_) => problem(&Problem {
-                fate: Fate::Unknown,
+                applied: WasApplied::Unknown,
                 ..Problem::new(
                     ProblemCode::TimedOut,
                     "the node has ended before its answer",

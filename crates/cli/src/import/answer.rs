@@ -8,7 +8,7 @@ use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
 use quorate_api::meaning::Exit;
-use quorate_api::problem::{Fate, ProblemCode};
+use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError};
 
@@ -66,9 +66,9 @@ impl Session {
             let sent = &lines;
             let propose = |client: Client| async move {
                 let result = client.propose_all(sent).await;
-                let is_refused = |answer: &BatchAnswer| matches!(answer, BatchAnswer::Problem(problem) if problem.fate == Fate::NotAccepted);
+                let is_refused = |answer: &BatchAnswer| matches!(answer, BatchAnswer::Problem(problem) if problem.applied == WasApplied::No);
                 let refused = result.as_ref().map_or_else(
-                    |error| error.fate() == Fate::NotAccepted,
+                    |error| error.applied() == WasApplied::No,
                     |answers| answers.iter().all(is_refused),
                 );
                 self.pulse.maybe_applied.fetch_or(!refused, Ordering::Relaxed);
@@ -163,7 +163,7 @@ impl Session {
     /// number in the imported file, used in error messages.
     fn must_repeat(&self, error: ClientError, line: Option<u64>) -> Result<bool, Failure> {
         match &error {
-            ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forgotten => {
+            ClientError::Refused { problem, .. } if problem.code == ProblemCode::RequestIdExpired => {
                 self.pulse.beat();
                 Ok(false)
             }
@@ -196,7 +196,7 @@ impl Pulse {
 
     fn beat(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.last_answer_ms.max_fetch(now, Ordering::Relaxed);
+        self.last_answer_ms.fetch_max(now, Ordering::Relaxed);
     }
 
     fn miss(&self, error: &ClientError) -> Result<(), Failure> {
@@ -204,7 +204,8 @@ impl Pulse {
         if time >= self.patience {
             let what = format!("no answer for {} s: {error}", time.as_secs());
             // Repeating the import is safe in both cases, because it uses the same request ids.
-            let unknown = error.fate() == Fate::Unknown || self.maybe_applied.load(Ordering::Relaxed);
+            let unknown =
+                error.applied() == WasApplied::Unknown || self.maybe_applied.load(Ordering::Relaxed);
             let exit = if unknown { Exit::Unknown } else { Exit::Unavailable };
             return Err(Failure::new(exit, what));
         }
@@ -262,8 +263,8 @@ mod tests {
     async fn only_failed_lines_are_sent_again_and_each_outcome_belongs_to_its_row() {
         let rejected =
             r#"{"line":1,"outcome":"rejected","code":"final","detail":"no","revision":7,"version":1}"#;
-        let first = r#"{"line":1,"code":"forgotten"}
-            {"line":2,"code":"overloaded","fate":"not_accepted"}"#;
+        let first = r#"{"line":1,"code":"request_id_expired"}
+            {"line":2,"code":"overloaded","applied":"no"}"#;
         let outcomes = import(first, rejected, Duration::from_secs(180)).await.unwrap();
         assert_eq!(outcomes, [None, Some(serde_json::from_str(rejected).unwrap())]);
     }
@@ -271,10 +272,10 @@ mod tests {
     /// Regression test: the exit code depended on the last attempt only, and said that nothing had happened.
     #[tokio::test]
     async fn an_import_that_gives_up_after_a_timeout_does_not_claim_that_nothing_happened() {
-        let timed_out = r#"{"line":1,"code":"timed_out","fate":"unknown"}
-            {"line":2,"code":"not_ready","fate":"not_accepted"}"#;
-        let refused = r#"{"line":1,"code":"no_leader","fate":"not_accepted"}
-            {"line":2,"code":"no_leader","fate":"not_accepted"}"#;
+        let timed_out = r#"{"line":1,"code":"timed_out","applied":"unknown"}
+            {"line":2,"code":"not_ready","applied":"no"}"#;
+        let refused = r#"{"line":1,"code":"no_leader","applied":"no"}
+            {"line":2,"code":"no_leader","applied":"no"}"#;
         let failure = import(timed_out, refused, Duration::from_secs(1)).await.unwrap_err();
         assert_eq!(failure.exit, Exit::Unknown, "{failure:?}");
     }

@@ -157,7 +157,7 @@ impl<'a> Runner<'a> {
     fn settle(&mut self, mut row: Row, outcome: Option<LineOutcome>) -> Result<(), Failure> {
         let lane = self.lanes.get_mut(&row.id).expect("each row in flight has a lane");
         let is_refused =
-            matches!(&outcome, Some(LineOutcome::Rejected(why)) if why.code != RejectionCode::Exists);
+            matches!(&outcome, Some(LineOutcome::Rejected(why)) if why.code != RejectionCode::AlreadyExists);
         if std::mem::take(&mut row.creates) && !is_refused {
             // A repeated import gets the stored reply `Created` again. Count the instance as new only if it was created after this import began.
             match outcome {

@@ -1,4 +1,4 @@
-//! Reads the rows of a CSV or JSON Lines file, one at a time, so that a large file does not take much memory. Every fault is reported with its line.
+//! Reads the rows of a CSV or JSON Lines file, one at a time, so that a large file does not take much memory. Every error is reported with its line.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -291,7 +291,7 @@ fn next_jsonl(path: &Path, reader: &mut BufReader<Metered>, line: &mut u64) -> R
         }
         let row =
             serde_json::from_str::<JsonRow>(text).map_err(|error| wrong(path, *line, &message(&error)))?;
-        check_json(text).map_err(|fault| wrong(path, *line, &fault.to_string()))?;
+        check_json(text).map_err(|error| wrong(path, *line, &error.to_string()))?;
         let data =
             if row.data.is_empty() { String::new() } else { Value::Object(row.data.clone()).to_string() };
         let cells = vec![row.id.clone(), row.event.clone(), row.to.clone(), data];

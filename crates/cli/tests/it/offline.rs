@@ -116,7 +116,7 @@ fn check_shows_every_fault_with_its_place_and_needs_no_cluster() {
         &["err:colour", "err:Opne", "err:Open", "err:bad.toml:5", "err:bad.toml:8", "err:^", "out:refused"],
     );
     let report = quorate(&["check", &bad, "-o", "json"]);
-    assert_eq!(report.check(1, &[]).json()[0]["faults"].as_array().map(Vec::len), Some(2), "{report:#?}");
+    assert_eq!(report.check(1, &[]).json()[0]["errors"].as_array().map(Vec::len), Some(2), "{report:#?}");
     let lonely = write(
         dir.path(),
         "lonely.toml",

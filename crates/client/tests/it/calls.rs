@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_api::batch::{BatchAnswer, BatchLine};
 use quorate_api::feed::EventFilter;
 use quorate_api::outcome::Outcome;
-use quorate_api::problem::{Fate, Problem, ProblemCode};
+use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{
     Client, ClientConfig, ClientError, Endpoint, Failure, FailureKind, RequestId, RetryPolicy, WriteOptions,
@@ -21,8 +21,8 @@ const COMMITTED: &str = r#"{"outcome":"committed","event":"start","from":"Init",
 const REJECTED: &str = r#"{"outcome":"rejected","code":"no_transition","detail":"no","state":"Init","allowed":["start"],
     "revision":1,"version":1,"index":9,"term":1}"#;
 
-fn problem(code: &str, fate: &str) -> String {
-    format!(r#"{{"code":"{code}","detail":"because","hint":"wait","fate":"{fate}"}}"#)
+fn problem(code: &str, applied: &str) -> String {
+    format!(r#"{{"code":"{code}","detail":"because","hint":"wait","applied":"{applied}"}}"#)
 }
 
 fn client(fakes: &[&Fake]) -> Client {
@@ -97,11 +97,11 @@ async fn an_outcome_is_an_answer_whether_yes_or_no() {
 
 #[tokio::test]
 async fn what_was_not_accepted_is_sent_again_even_without_a_request_id() {
-    let busy = says(503, &problem("no_leader", "not_accepted"));
+    let busy = says(503, &problem("no_leader", "no"));
     check(vec![busy.clone(), busy, says(200, COMMITTED)], false, "committed", 3).await;
-    let no_room = says(503, &problem("disk_full", "not_accepted"));
+    let no_room = says(503, &problem("disk_full", "no"));
     check(vec![no_room, says(200, COMMITTED)], false, "committed", 2).await;
-    let full = says(429, &problem("overloaded", "not_accepted"));
+    let full = says(429, &problem("overloaded", "no"));
     check(vec![full, says(200, COMMITTED)], false, "committed", 2).await;
 }
 
@@ -122,46 +122,46 @@ async fn a_lost_answer_is_sent_again_only_with_the_same_request_id() {
 
 #[tokio::test]
 async fn unknown_stays_unknown_when_later_attempts_are_refused() {
-    let busy = says(503, &problem("no_leader", "not_accepted"));
+    let busy = says(503, &problem("no_leader", "no"));
     check(vec![Deed::HangUp, busy.clone(), busy], true, "unknown", 3).await;
-    check(vec![Deed::HangUp, says(400, &problem("malformed", "not_accepted"))], true, "unknown", 2).await;
+    check(vec![Deed::HangUp, says(400, &problem("invalid_argument", "no"))], true, "unknown", 2).await;
 }
 
 #[tokio::test]
 async fn a_final_no_is_not_repeated() {
-    check(vec![says(400, &problem("malformed", "not_accepted"))], true, "refused", 1).await;
-    check(vec![says(504, &problem("forgotten", "applied"))], true, "refused", 1).await;
-    check(vec![says(501, &problem("not_supported", "not_accepted"))], true, "refused", 1).await;
+    check(vec![says(400, &problem("invalid_argument", "no"))], true, "refused", 1).await;
+    check(vec![says(504, &problem("request_id_expired", "yes"))], true, "refused", 1).await;
+    check(vec![says(501, &problem("not_supported", "no"))], true, "refused", 1).await;
 }
 
 /// An error response can say that the call was applied. The client must not retry after such an error, because a failed retry could wrongly report
 /// "not accepted".
 #[tokio::test]
 async fn what_happened_is_told_as_applied_and_not_sent_again() {
-    let applied = says(500, &problem("internal", "applied"));
+    let applied = says(500, &problem("internal", "yes"));
     check(vec![applied.clone(), applied.clone()], true, "refused", 1).await;
     let fake = Fake::start(vec![Deed::HangUp, applied]).await;
     let options =
         WriteOptions { request_id: Some(RequestId::Key("k1".to_owned())), ..WriteOptions::default() };
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let error = client(&[&fake]).propose("m", "a", &start, &options).await.expect_err("no answer comes");
-    assert_eq!(error.fate(), Fate::Applied, "also after an attempt of unknown fate: {error:?}");
+    assert_eq!(error.applied(), WasApplied::Yes, "also after an attempt of unknown applied: {error:?}");
 }
 
-/// Each `FailureKind` and each `ClientError` must report the correct `Fate`: not accepted, unknown or applied.
+/// Each `FailureKind` and each `ClientError` must report the correct `WasApplied`: not accepted, unknown or applied.
 #[test]
 fn every_failure_says_what_the_call_may_have_done() {
-    let problem = |fate| Box::new(Problem { fate, ..Problem::new(ProblemCode::Internal, "d", "h") });
-    let all = [Fate::NotAccepted, Fate::Unknown, Fate::Applied];
+    let problem = |applied| Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") });
+    let all = [WasApplied::No, WasApplied::Unknown, WasApplied::Yes];
     let mut kinds = vec![
-        (FailureKind::NoListener, Fate::NotAccepted),
-        (FailureKind::Unreachable(String::new()), Fate::NotAccepted),
-        (FailureKind::TimedOut(1), Fate::Unknown),
-        (FailureKind::Broken(String::new()), Fate::Unknown),
-        (FailureKind::AnswerTooLarge(1), Fate::Unknown),
-        (FailureKind::Status(502), Fate::Unknown),
+        (FailureKind::NoListener, WasApplied::No),
+        (FailureKind::Unreachable(String::new()), WasApplied::No),
+        (FailureKind::TimedOut(1), WasApplied::Unknown),
+        (FailureKind::Broken(String::new()), WasApplied::Unknown),
+        (FailureKind::AnswerTooLarge(1), WasApplied::Unknown),
+        (FailureKind::Status(502), WasApplied::Unknown),
     ];
-    kinds.extend(all.map(|fate| (FailureKind::Problem(500, problem(fate)), fate)));
+    kinds.extend(all.map(|applied| (FailureKind::Problem(500, problem(applied)), applied)));
     for (kind, expected) in kinds {
         // A new `FailureKind` variant breaks this match, as a reminder to add the variant to `kinds`.
         match &kind {
@@ -174,22 +174,22 @@ fn every_failure_says_what_the_call_may_have_done() {
             | FailureKind::Problem(..) => {}
         }
         let failure = Failure { endpoint: "n:1".to_owned(), kind };
-        assert_eq!(failure.fate(), expected, "{failure:?}");
+        assert_eq!(failure.applied(), expected, "{failure:?}");
         let of_call = [
-            (ClientError::NotAccepted { attempts: 1, failures: vec![failure.clone()] }, Fate::NotAccepted),
-            (ClientError::Unknown { attempts: 1, failures: vec![failure] }, Fate::Unknown),
+            (ClientError::NotAccepted { attempts: 1, failures: vec![failure.clone()] }, WasApplied::No),
+            (ClientError::Unknown { attempts: 1, failures: vec![failure] }, WasApplied::Unknown),
         ];
         for (error, expected) in of_call {
-            assert_eq!(error.fate(), expected, "{error:?}");
+            assert_eq!(error.applied(), expected, "{error:?}");
         }
     }
-    assert_eq!(ClientError::Invalid(String::new()).fate(), Fate::NotAccepted);
-    for fate in all {
+    assert_eq!(ClientError::Invalid(String::new()).applied(), WasApplied::No);
+    for applied in all {
         let endpoint = "n:1".to_owned();
         let refused =
-            ClientError::Refused { endpoint: endpoint.clone(), status: 500, problem: problem(fate) };
-        let malformed = ClientError::Malformed { endpoint, detail: String::new(), fate };
-        assert_eq!((refused.fate(), malformed.fate()), (fate, fate));
+            ClientError::Refused { endpoint: endpoint.clone(), status: 500, problem: problem(applied) };
+        let malformed = ClientError::Malformed { endpoint, detail: String::new(), applied };
+        assert_eq!((refused.applied(), malformed.applied()), (applied, applied));
     }
 }
 
@@ -199,11 +199,11 @@ async fn an_answer_of_a_stranger_leaves_a_write_unknown_and_a_read_not() {
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let fake = Fake::start(stranger()).await;
     let written = client(&[&fake]).propose("m", "a", &start, &WriteOptions::default()).await;
-    assert_eq!(written.expect_err("it is none").fate(), Fate::Unknown);
+    assert_eq!(written.expect_err("it is none").applied(), WasApplied::Unknown);
     let fake = Fake::start(stranger()).await;
     assert_eq!(
-        client(&[&fake]).machines(None, None).await.expect_err("it is none").fate(),
-        Fate::NotAccepted
+        client(&[&fake]).machines(None, None).await.expect_err("it is none").applied(),
+        WasApplied::No
     );
 }
 
@@ -215,7 +215,7 @@ async fn an_answer_of_a_stranger_is_named_and_a_huge_one_is_not_taken() {
 
 #[tokio::test]
 async fn attempts_have_an_end() {
-    let busy = says(503, &problem("no_leader", "not_accepted"));
+    let busy = says(503, &problem("no_leader", "no"));
     check(vec![busy; 9], true, "not accepted", 3).await;
 }
 
@@ -223,8 +223,8 @@ async fn attempts_have_an_end() {
 /// attempts, and the client tells the nodes how much time is left.
 #[tokio::test]
 async fn a_call_ends_when_its_own_time_is_over() {
-    let busy = says(503, &problem("no_leader", "not_accepted"));
-    for (deeds, fate) in [(vec![Deed::Silence; 9], Fate::Unknown), (vec![busy; 9], Fate::NotAccepted)] {
+    let busy = says(503, &problem("no_leader", "no"));
+    for (deeds, applied) in [(vec![Deed::Silence; 9], WasApplied::Unknown), (vec![busy; 9], WasApplied::No)] {
         let fake = Fake::start(deeds).await;
         let mut config = config_of(&[fake.address]);
         config.call_timeout = Some(SILENCE);
@@ -237,7 +237,7 @@ async fn a_call_ends_when_its_own_time_is_over() {
         let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
         let told = tokio::time::timeout(BOUND, client.propose("m", "a", &start, &options)).await;
         let error = told.expect("the call has an end").expect_err("nobody serves it");
-        assert_eq!(error.fate(), fate, "{error:?}");
+        assert_eq!(error.applied(), applied, "{error:?}");
         assert!(client.waiting().is_none(), "no call is under way");
         let request = fake.seen().remove(0);
         let timeout = request.split_once("?timeout=").and_then(|(_, rest)| rest.split_once("ms "));
@@ -262,7 +262,7 @@ async fn the_message_of_a_timeout_never_says_zero() {
 /// Regression test: a node gave the reason why it could not serve a read, but the error showed only the timeout of the last retry.
 #[tokio::test]
 async fn a_timeout_at_the_end_does_not_hide_the_reason_that_the_node_gave() {
-    let fake = Fake::start(vec![says(503, &problem("timed_out", "not_accepted")), Deed::Silence]).await;
+    let fake = Fake::start(vec![says(503, &problem("timed_out", "no")), Deed::Silence]).await;
     let error = client(&[&fake]).within(SILENCE).machines(None, None).await;
     let error = error.expect_err("it has no quorum").to_string();
     assert!(!error.contains("did not answer"), "{error}");
@@ -278,7 +278,7 @@ async fn without_a_listener_the_failure_names_every_endpoint() {
     // After the first call the circuit breakers are open, and the second call sends nothing.
     for _ in 0..2 {
         let error = client.machines(None, None).await.expect_err("there is no listener");
-        assert_eq!(error.fate(), Fate::NotAccepted);
+        assert_eq!(error.applied(), WasApplied::No);
         assert_eq!(error.to_string(), format!("no listener at {a}, {b}, {c} (connection refused)"));
         assert!(error.hint().is_some_and(|hint| hint.contains("quorate dev")), "{:?}", error.hint());
     }
@@ -319,7 +319,7 @@ async fn a_silent_endpoint_is_not_waited_for_when_another_answers() {
 #[tokio::test]
 async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
     let hung = Fake::start(vec![Deed::Silence]).await;
-    let refuses = Fake::start(vec![says(413, &problem("too_large", "not_accepted"))]).await;
+    let refuses = Fake::start(vec![says(413, &problem("too_large", "no"))]).await;
     let mut config = config_of(&[hung.address, refuses.address]);
     config.hedge_after = Duration::from_millis(20);
     let client = Client::new(config).expect("endpoints are given");
@@ -327,7 +327,7 @@ async fn a_refusal_is_no_answer_for_an_attempt_that_is_still_open() {
         WriteOptions { request_id: Some(RequestId::Key("k1".to_owned())), ..WriteOptions::default() };
     let error = client.propose("m", "a", &Propose::default(), &options).await.expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
-    assert_eq!(error.fate(), Fate::Unknown);
+    assert_eq!(error.applied(), WasApplied::Unknown);
     // The header `Quorate-Age-Ms` is the time since the first attempt, so it must be higher in the second attempt (Q02).
     let age_ms = |request: &str| {
         let value = request.split("quorate-age-ms: ").nth(1).and_then(|rest| rest.lines().next());
@@ -382,7 +382,7 @@ async fn a_read_is_repeated_and_its_failure_is_never_unknown() {
 /// If a node replies that it is no longer a member of the cluster, the client tries the next endpoint. This holds for reads and writes. Known bug Q11.
 #[tokio::test]
 async fn a_removed_node_is_passed_over() {
-    let gone = problem("removed", "not_accepted");
+    let gone = problem("removed", "no");
     let removed = Fake::start(vec![says(503, &gone), says(503, &gone)]).await;
     let member = Fake::start(vec![says(200, COMMITTED), says(200, r#"{"machines":[]}"#)]).await;
     let client = client(&[&removed, &member]);
@@ -394,12 +394,12 @@ async fn a_removed_node_is_passed_over() {
 
 #[tokio::test]
 async fn a_node_that_is_not_ready_is_passed_over() {
-    let waits = problem("not_ready", "not_accepted");
+    let waits = problem("not_ready", "no");
     let behind = Fake::start(vec![says(503, &waits), says(503, &waits)]).await;
     let ready = Fake::start(vec![says(200, r#"{"ok":true}"#)]).await;
     assert!(client(&[&behind, &ready]).ready().await.expect("the other one is ready").ok);
     let error = client(&[&behind]).live().await.expect_err("it is the only one");
-    assert_eq!(error.fate(), Fate::NotAccepted);
+    assert_eq!(error.applied(), WasApplied::No);
 }
 
 #[tokio::test]
@@ -436,10 +436,13 @@ async fn a_batch_is_sent_again_only_if_each_line_has_a_key() {
     let other = BatchLine { id: "b".to_owned(), ..line(Some("k4")) };
     let told = client(&[&fake]).propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other]).await;
     let fates = told.expect("some lines have a response").into_iter().map(|answer| match answer {
-        BatchAnswer::Outcome(_) => Fate::Applied,
-        BatchAnswer::Problem(problem) => problem.fate,
+        BatchAnswer::Outcome(_) => WasApplied::Yes,
+        BatchAnswer::Problem(problem) => problem.applied,
     });
-    assert_eq!(fates.collect::<Vec<_>>(), [Fate::Applied, Fate::Unknown, Fate::Unknown, Fate::Applied]);
+    assert_eq!(
+        fates.collect::<Vec<_>>(),
+        [WasApplied::Yes, WasApplied::Unknown, WasApplied::Unknown, WasApplied::Yes]
+    );
     assert!(fake.seen()[1].contains("k4") && !fake.seen()[1].contains("k3"), "{:?}", fake.seen());
 }
 
@@ -481,7 +484,7 @@ async fn a_feed_that_breaks_within_an_event_has_it_once() {
 
 #[tokio::test]
 async fn a_watch_continues_on_another_node_and_reports_when_none_serves_it() {
-    let end = format!("event: end\ndata: {}\n\n", problem("no_leader", "not_accepted"));
+    let end = format!("event: end\ndata: {}\n\n", problem("no_leader", "no"));
     let first =
         Fake::start(vec![says(200, &format!("{}{end}", event(5, "a"))), says(200, &event(6, "first"))]).await;
     let second = Fake::start(vec![says(200, &event(6, "second"))]).await;
@@ -518,8 +521,8 @@ async fn a_letter_of_an_event_that_arrives_in_two_parts_stays_whole() {
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("é"));
 }
 
-/// Sends two proposals without an idempotency key. Returns the `Fate` of the second proposal if it fails, and all requests that the server saw.
-async fn two_calls(deeds: Vec<Deed>, change: fn(&mut ClientConfig)) -> (Option<Fate>, Vec<String>) {
+/// Sends two proposals without an idempotency key. Returns the `WasApplied` of the second proposal if it fails, and all requests that the server saw.
+async fn two_calls(deeds: Vec<Deed>, change: fn(&mut ClientConfig)) -> (Option<WasApplied>, Vec<String>) {
     let fake = Fake::start(deeds).await;
     let mut config = config_of(&[fake.address]);
     change(&mut config);
@@ -527,23 +530,23 @@ async fn two_calls(deeds: Vec<Deed>, change: fn(&mut ClientConfig)) -> (Option<F
     let (propose, options) = (Propose::default(), WriteOptions::default());
     client.propose("m", "a", &propose, &options).await.expect("the first answer");
     let second = client.propose("m", "b", &propose, &options).await;
-    (second.err().map(|error| error.fate()), fake.seen())
+    (second.err().map(|error| error.applied()), fake.seen())
 }
 
 #[tokio::test]
 async fn a_connection_is_used_again_and_no_request_is_written_twice() {
     let (keep, close) = (|| Deed::Keep(COMMITTED), || Deed::Answer(200, COMMITTED.to_owned()));
     for first in [keep(), close()] {
-        let (fate, seen) = two_calls(vec![first, close()], |_| ()).await;
-        assert!(fate.is_none() && seen[1].contains("host: 127.0.0.1:"), "{seen:?}");
+        let (applied, seen) = two_calls(vec![first, close()], |_| ()).await;
+        assert!(applied.is_none() && seen[1].contains("host: 127.0.0.1:"), "{seen:?}");
     }
-    let (fate, seen) = two_calls(vec![keep(), Deed::HangUp, close()], |_| ()).await;
-    assert_eq!((fate, seen.len()), (Some(Fate::Unknown), 2));
+    let (applied, seen) = two_calls(vec![keep(), Deed::HangUp, close()], |_| ()).await;
+    assert_eq!((applied, seen.len()), (Some(WasApplied::Unknown), 2));
     let limits: [fn(&mut ClientConfig); 2] =
         [|config| config.idle_timeout = Duration::ZERO, |config| config.max_idle_connections = 0];
     for limit in limits {
-        let (fate, seen) = two_calls(vec![keep(), Deed::HangUp, close()], limit).await;
-        assert_eq!((fate, &*seen[1]), (None, ""), "the first connection ends without another request");
+        let (applied, seen) = two_calls(vec![keep(), Deed::HangUp, close()], limit).await;
+        assert_eq!((applied, &*seen[1]), (None, ""), "the first connection ends without another request");
     }
 }
 
@@ -552,7 +555,7 @@ async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer()
     let answers = concat!(
         r#"{"line":1,"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1}"#,
         "\n",
-        r#"{"line":2,"code":"timed_out","detail":"late","hint":"retry","fate":"unknown"}"#,
+        r#"{"line":2,"code":"timed_out","detail":"late","hint":"retry","applied":"unknown"}"#,
         "\n",
     );
     let fake = Fake::start(vec![Deed::Keep(answers)]).await;
@@ -566,7 +569,7 @@ async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer()
 #[tokio::test]
 async fn a_watch_does_not_skip_an_event_that_it_cannot_parse() {
     let feed = "id: 1f0c22ab-12.0\n\ndata: {\"newer\":1}\n\nid: 1f0c22ab-14.0\n\n";
-    let end = Deed::Answer(410, problem("compacted", "not_accepted"));
+    let end = Deed::Answer(410, problem("compacted", "no"));
     let fake = Fake::start(vec![Deed::Answer(200, feed.into()), end]).await;
     let mut watch = client(&[&fake]).watch(EventFilter::default(), None);
     let error = watch.next().await.expect_err("there is no valid event");

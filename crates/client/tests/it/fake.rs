@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 /// How the fake server reacts to one request.
 #[derive(Clone, Debug)]
 pub(crate) enum Deed {
-    /// Answers with this status and body; a body with a `fate` is sent as `application/problem+json`.
+    /// Answers with this status and body; a body with a `applied` is sent as `application/problem+json`.
     Answer(u16, String),
     /// Answers with status 200 and this body, and keeps the connection open for the next request.
     Keep(&'static str),
@@ -96,7 +96,7 @@ async fn read_request(stream: &mut TcpStream) -> String {
 }
 
 async fn answer(stream: &mut TcpStream, status: u16, body: &str) {
-    let kind = if body.contains("\"fate\"") { "application/problem+json" } else { "application/json" };
+    let kind = if body.contains("\"applied\"") { "application/problem+json" } else { "application/json" };
     let head = format!(
         "HTTP/1.1 {status} X\r\ncontent-type: {kind}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
         body.len()

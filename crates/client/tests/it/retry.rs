@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use quorate_api::problem::Fate;
+use quorate_api::problem::WasApplied;
 use quorate_client::{Jitter, RetryPolicy, may_repeat};
 
 #[test]
 fn what_may_have_happened_is_repeated_only_when_a_second_time_is_no_second_effect() {
     let table = [
-        (Fate::NotAccepted, false, true),
-        (Fate::NotAccepted, true, true),
-        (Fate::Unknown, false, false),
-        (Fate::Unknown, true, true),
-        (Fate::Applied, false, false),
-        (Fate::Applied, true, false),
+        (WasApplied::No, false, true),
+        (WasApplied::No, true, true),
+        (WasApplied::Unknown, false, false),
+        (WasApplied::Unknown, true, true),
+        (WasApplied::Yes, false, false),
+        (WasApplied::Yes, true, false),
     ];
-    for (fate, repeatable, expected) in table {
-        assert_eq!(may_repeat(fate, repeatable), expected, "{fate:?}, repeatable: {repeatable}");
+    for (applied, repeatable, expected) in table {
+        assert_eq!(may_repeat(applied, repeatable), expected, "{applied:?}, repeatable: {repeatable}");
     }
 }
 

@@ -111,9 +111,9 @@ proptest! {
     #[test]
     fn one_definition_has_one_hash_in_toml_and_in_json((toml, json) in sources()) {
         let of_toml = parse(&toml, Format::Toml);
-        prop_assert!(of_toml.faults.is_empty(), "{}\n{:?}", toml, of_toml.faults);
+        prop_assert!(of_toml.errors.is_empty(), "{}\n{:?}", toml, of_toml.errors);
         let of_json = parse(&json, Format::Json);
-        prop_assert!(of_json.faults.is_empty(), "{}\n{:?}", json, of_json.faults);
+        prop_assert!(of_json.errors.is_empty(), "{}\n{:?}", json, of_json.errors);
         let (toml, json) = (of_toml.definition.unwrap(), of_json.definition.unwrap());
         prop_assert_eq!(toml.canonical_json(), json.canonical_json());
         prop_assert_eq!(&toml, &json);

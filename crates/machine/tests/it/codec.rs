@@ -86,10 +86,10 @@ fn replies() -> Vec<Reply> {
     let (expected_state, expected_revision) = (Some(text("Done")), Some(7));
     let state = text("Running");
     let reasons = [
-        Reason::UnknownMachine { machine: text("jop"), close: close.clone() },
-        Reason::UnknownMachine { machine: text("?"), close: None },
-        Reason::UnknownInstance { machine: text("job"), id: text("7") },
-        Reason::Exists { id: text("7") },
+        Reason::MachineNotFound { machine: text("jop"), close: close.clone() },
+        Reason::MachineNotFound { machine: text("?"), close: None },
+        Reason::InstanceNotFound { machine: text("job"), id: text("7") },
+        Reason::AlreadyExists { id: text("7") },
         Reason::Full { instances: 9, max_instances: 9 },
         Reason::UnknownEvent { event: event.clone(), close: close.clone() },
         Reason::NotHandled { state: state.clone(), event },
@@ -106,13 +106,13 @@ fn replies() -> Vec<Reply> {
     replies.extend(RejectionCode::TABLE.map(|(code, ..)| rejected(Reason::Other(code), None)));
     let outcomes = [
         TableOutcome::Done,
-        TableOutcome::Exists,
+        TableOutcome::AlreadyExists,
         TableOutcome::Unknown,
         TableOutcome::LimitReached { max_len: 9 },
         TableOutcome::Invalid,
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
-    replies.push(rejected(Reason::Exists { id: text("7") }, None));
+    replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));
     replies
 }
 
@@ -221,11 +221,11 @@ fn outcomes_have_the_json_that_every_interface_shows() {
         ),
         (
             10,
-            r#"{"outcome":"rejected","code":"unknown_machine","detail":"no machine is called \"jop\"; did you mean \"job\"?","state":"Init","revision":300,"version":2,"index":1099511627776,"term":3}"#,
+            r#"{"outcome":"rejected","code":"machine_not_found","detail":"no machine is called \"jop\"; did you mean \"job\"?","state":"Init","revision":300,"version":2,"index":1099511627776,"term":3}"#,
         ),
         (
             at - 1,
-            r#"{"outcome":"rejected","code":"exists","detail":"instance \"7\" exists already","index":1099511627776,"term":3}"#,
+            r#"{"outcome":"rejected","code":"already_exists","detail":"instance \"7\" exists already","index":1099511627776,"term":3}"#,
         ),
     ] {
         assert_eq!(json(place), expected);

@@ -228,7 +228,7 @@ fn an_instance_is_deleted_in_a_final_state_by_force_or_when_its_time_is_over() {
         "conflict: state \"New\" is not final, so the instance is still in use [New r1]"
     );
     assert_eq!(delete(&mut driver, "1", true), "deleted 1 New r1");
-    assert_eq!(delete(&mut driver, "1", true), "unknown_instance: machine \"order\" has no instance \"1\"");
+    assert_eq!(delete(&mut driver, "1", true), "instance_not_found: machine \"order\" has no instance \"1\"");
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     driver.line("propose order/1 cancel");
     assert_eq!(delete(&mut driver, "1", false), "deleted 1 Cancelled r2");

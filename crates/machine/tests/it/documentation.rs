@@ -17,12 +17,12 @@ fn every_definition_of_the_users_page_is_accepted_and_every_error_is_as_shown() 
             "toml" | "json" => {
                 let format = if language == "toml" { Format::Toml } else { Format::Json };
                 let checked = parse(&text, format);
-                assert!(checked.faults.is_empty() && checked.warnings.is_empty(), "{text}\n{checked:?}");
+                assert!(checked.errors.is_empty() && checked.warnings.is_empty(), "{text}\n{checked:?}");
                 accepted += 1;
             }
-            "toml fault" => {
-                let faults = parse(&text, Format::Toml).faults;
-                let told: Vec<String> = faults.iter().map(|fault| fault.render("job.toml", &text)).collect();
+            "toml error" => {
+                let errors = parse(&text, Format::Toml).errors;
+                let told: Vec<String> = errors.iter().map(|error| error.render("job.toml", &text)).collect();
                 last_fault = told.join("\n");
             }
             "text" => {

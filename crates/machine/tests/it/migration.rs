@@ -55,7 +55,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     let rows = driver.registry.migration("order", 0).unwrap().rows;
     let told: Vec<_> = rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
     assert_eq!(told, [("Cancelled", 1, None), ("New", 2, None)]);
-    assert_eq!(rows[0].fault.as_deref(), Some("version 2 has the new field \"cents\" without a value"));
+    assert_eq!(rows[0].error.as_deref(), Some("version 2 has the new field \"cents\" without a value"));
     assert_eq!(
         migrate(&mut driver),
         "0 in version 2, 3 not; 1: after the migration ctx.cents would be invalid: it is missing: int"
@@ -109,7 +109,7 @@ fn a_machine_is_deleted_when_its_last_instance_is_gone() {
     let mut drop = |machine: &str| told(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
     assert_eq!(
         (drop("order"), drop("order").as_str()),
-        ("dropped".to_owned(), "unknown_machine: no machine is called \"order\"")
+        ("dropped".to_owned(), "machine_not_found: no machine is called \"order\"")
     );
     assert_eq!(driver.registry.bytes(), Registry::new().bytes());
     assert_eq!(driver.define(ORDER), "order 1: new");

@@ -1,9 +1,9 @@
-//! The faults and warnings of definitions in TOML and in JSON, with their positions.
+//! The errors and warnings of definitions in TOML and in JSON, with their positions.
 
 use proptest::prelude::*;
 use quorate_machine::{Format, parse, parse_bytes};
 
-/// Checks a definition and compares the rendered faults and warnings.
+/// Checks a definition and compares the rendered errors and warnings.
 pub(crate) fn check(format: Format, source: &str, expected: &str) {
     let file = match format {
         Format::Toml => "m.toml",
@@ -12,10 +12,10 @@ pub(crate) fn check(format: Format, source: &str, expected: &str) {
     let checked = parse(source, format);
     assert_eq!(
         checked.definition.is_none(),
-        !checked.faults.is_empty(),
-        "a definition exactly without faults"
+        !checked.errors.is_empty(),
+        "a definition exactly without errors"
     );
-    let told = checked.faults.iter().chain(&checked.warnings).map(|one| one.render(file, source));
+    let told = checked.errors.iter().chain(&checked.warnings).map(|one| one.render(file, source));
     let told = told.collect::<Vec<_>>().join("\n");
     assert!(told == expected, "--- told\n{told}\n--- expected\n{expected}");
 }
@@ -382,7 +382,7 @@ warning: no path leads from "Init" to state "Lost"
 "#,
     );
     let strict = parse(source, Format::Toml).strict();
-    assert_eq!((strict.definition, strict.faults.len(), strict.warnings.len()), (None, 3, 0));
+    assert_eq!((strict.definition, strict.errors.len(), strict.warnings.len()), (None, 3, 0));
 }
 
 #[test]
@@ -463,7 +463,7 @@ fn every_key_of_the_format_that_this_version_lacks_is_refused_by_name() {
                 "format = 1\nmachine = \"m\"\nversion = 1\ninitial = \"A\"\n{before}{key} = 1\n{after}"
             );
             let checked = parse(&source, Format::Toml);
-            let messages: Vec<_> = checked.faults.iter().map(|fault| fault.message.as_str()).collect();
+            let messages: Vec<_> = checked.errors.iter().map(|error| error.message.as_str()).collect();
             assert_eq!(messages, [format!("`{key}` is not supported by this version")], "{source}");
         }
     }
@@ -473,7 +473,7 @@ fn every_key_of_the_format_that_this_version_lacks_is_refused_by_name() {
 fn text_that_is_not_utf_8_is_one_fault_at_its_place() {
     let checked = parse_bytes(b"format = 1\nmachine = \"\xff\"", Format::Toml);
     let told: Vec<_> =
-        checked.faults.iter().map(|fault| (fault.message.as_str(), fault.line, fault.column)).collect();
+        checked.errors.iter().map(|error| (error.message.as_str(), error.line, error.column)).collect();
     assert_eq!(told, [("the text is not UTF-8", 2, 12)]);
     assert!(parse_bytes(b"", Format::Json).definition.is_none());
 }
@@ -519,8 +519,8 @@ proptest! {
         }
         let source: String = letters.into_iter().collect();
         let checked = parse(&source, format);
-        prop_assert_eq!(checked.definition.is_none(), !checked.faults.is_empty());
-        for told in checked.faults.iter().chain(&checked.warnings) {
+        prop_assert_eq!(checked.definition.is_none(), !checked.errors.is_empty());
+        for told in checked.errors.iter().chain(&checked.warnings) {
             prop_assert!(told.span.start <= told.span.end && told.span.end <= source.len());
             prop_assert!(told.render("file", &source).lines().count() >= 5);
         }

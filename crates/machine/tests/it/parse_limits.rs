@@ -35,20 +35,20 @@ fn a_definition_at_each_limit_is_accepted_and_one_beyond_it_is_refused() {
         (padded(MAX_SOURCE_BYTES), padded(MAX_SOURCE_BYTES + 1)),
     ] {
         let checked = parse(&fits, Format::Toml);
-        assert!(checked.definition.is_some(), "{:?}", checked.faults.first());
+        assert!(checked.definition.is_some(), "{:?}", checked.errors.first());
         let definition = checked.definition.unwrap();
         assert_eq!(parse(definition.canonical_json(), Format::Json).definition, Some(definition));
-        let faults = parse(&beyond, Format::Toml).faults;
-        assert_eq!(faults.len(), 1, "{:?}", faults.first());
+        let errors = parse(&beyond, Format::Toml).errors;
+        assert_eq!(errors.len(), 1, "{:?}", errors.first());
     }
 }
 
 #[test]
 fn a_thousand_faults_are_counted_and_a_hundred_are_told() {
     let keys: String = (0..1_000).map(|key| format!("key{key} = 1\n")).collect();
-    let faults = parse(&keys, Format::Toml).faults;
-    assert_eq!(faults.len(), 101);
-    assert_eq!(faults.last().unwrap().message, "and 905 more, not shown");
+    let errors = parse(&keys, Format::Toml).errors;
+    assert_eq!(errors.len(), 101);
+    assert_eq!(errors.last().unwrap().message, "and 905 more, not shown");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_source_as_deep_as_it_is_long_is_a_fault_and_not_a_crash() {
         (Format::Json, "[".repeat(500_000)),
         (Format::Json, "{\"a\":".repeat(150_000)),
     ] {
-        assert!(!parse(&source, format).faults.is_empty());
+        assert!(!parse(&source, format).errors.is_empty());
     }
 }
 
@@ -95,5 +95,5 @@ fn many_wrong_names_among_many_right_ones_are_answered_in_time() {
         })
         .collect();
     let source = format!("{{\"states\": {{{}}}}}", &states[..states.len() - 1]);
-    assert_eq!(parse(&source, Format::Json).faults.len(), 101);
+    assert_eq!(parse(&source, Format::Json).errors.len(), 101);
 }

@@ -27,8 +27,8 @@ fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
     driver.level = 2;
     assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done");
     assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done", "a retry");
-    assert_eq!(add(&mut driver, "ann", 2, "reader:do"), "Exists", "no token is replaced by mistake");
-    assert_eq!(add(&mut driver, "bob", 1, "reader"), "Exists", "a token has one name");
+    assert_eq!(add(&mut driver, "ann", 2, "reader:do"), "AlreadyExists", "no token is replaced by mistake");
+    assert_eq!(add(&mut driver, "bob", 1, "reader"), "AlreadyExists", "a token has one name");
     assert_eq!(add(&mut driver, "a b", 0, "reader"), "Invalid");
     assert_eq!(add(&mut driver, "bob", 0, "operator"), "Done");
     assert_eq!(add(&mut driver, "cat", 3, "reader"), "LimitReached { max_len: 2 }");

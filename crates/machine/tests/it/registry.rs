@@ -48,9 +48,9 @@ fn the_built_in_machine_is_there_from_the_start_and_stays_as_it_is() {
         propose lifecycle/42 stop rev=2 state=Running => Running -stop-> Stopped r3
         propose lifecycle/42 stop => no_transition: state "Stopped" does not handle event "stop" [Stopped r3]
         propose lifecycle/42 >Init => Stopped -reset-> Init r4
-        propose lifecycle/43 start => unknown_instance: machine "lifecycle" has no instance "43"
-        propose lifecicle/42 start => unknown_machine: no machine is called "lifecicle"; did you mean "lifecycle"?
-        create job/1 => unknown_machine: no machine is called "job"
+        propose lifecycle/43 start => instance_not_found: machine "lifecycle" has no instance "43"
+        propose lifecicle/42 start => machine_not_found: no machine is called "lifecicle"; did you mean "lifecycle"?
+        create job/1 => machine_not_found: no machine is called "job"
         "#,
     );
     let other = job(1, V1).replace("\"job\"", "\"lifecycle\"");
@@ -297,7 +297,7 @@ fn a_reply_contains_no_text_of_a_message() {
         let (mut bytes, words) = (Vec::new(), told(&reply));
         reply.encode(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
-        for word in ["no ", "not ", "did you", "expected", "handle", "exists", "checked"] {
+        for word in ["no ", "not ", "did you", "expected", "handle", "already_exists", "checked"] {
             assert!(!text.contains(word), "{line}: {text:?} holds {word:?} of {words:?}");
         }
     }

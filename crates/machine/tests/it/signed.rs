@@ -161,7 +161,7 @@ fn a_signed_proposal_is_applied_once_also_when_its_answer_is_forgotten() {
 fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
     let mut driver = cluster();
     assert_eq!(change_key(&mut driver, "ann", Some(1)), "Done", "a retry");
-    assert_eq!(change_key(&mut driver, "ann", Some(3)), "Exists", "no key is replaced by mistake");
+    assert_eq!(change_key(&mut driver, "ann", Some(3)), "AlreadyExists", "no key is replaced by mistake");
     assert_eq!(change_key(&mut driver, "cat", Some(3)), "Unknown");
     let signed = sign(&start(), 1);
     apply(&mut driver, &signed);

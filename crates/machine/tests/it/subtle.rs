@@ -178,10 +178,10 @@ fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
     // A dry run of the migration must detect a context value that the new version does not allow.
     driver.define(&version(4, "").replace("max = 500", "max = 299"));
     let plan = driver.registry.migration("bill", 0).unwrap().rows;
-    let fault = plan[0].fault.as_deref().unwrap();
+    let error = plan[0].error.as_deref().unwrap();
     assert!(
-        fault.starts_with("1: after the migration ctx.n would be invalid") && plan[0].to.is_some(),
-        "{fault}"
+        error.starts_with("1: after the migration ctx.n would be invalid") && plan[0].to.is_some(),
+        "{error}"
     );
 }
 
@@ -189,7 +189,7 @@ fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
 fn a_fixed_timeout_outside_its_range_is_refused_with_the_range() {
     for timeout in ["-1s", "0s", "36501d"] {
         let plan = PLAN.replace("GUARD", "true").replace("ctx.pause", timeout);
-        let refusal = parse(&plan, Format::Toml).faults[0].render("plan.toml", &plan);
+        let refusal = parse(&plan, Format::Toml).errors[0].render("plan.toml", &plan);
         assert!(refusal.contains("between 1 millisecond and 100 years"), "{timeout}: {refusal}");
     }
 }

@@ -100,8 +100,8 @@ impl Driver {
 
 pub(crate) fn definition(toml: &str) -> std::sync::Arc<Definition> {
     let checked = parse(toml, Format::Toml);
-    let faults: Vec<String> = checked.faults.iter().map(|fault| fault.render("test.toml", toml)).collect();
-    checked.definition.unwrap_or_else(|| panic!("{}", faults.join("\n")))
+    let errors: Vec<String> = checked.errors.iter().map(|error| error.render("test.toml", toml)).collect();
+    checked.definition.unwrap_or_else(|| panic!("{}", errors.join("\n")))
 }
 
 pub(crate) fn propose(line: &str) -> Command {

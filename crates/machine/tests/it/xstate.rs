@@ -141,7 +141,7 @@ fn steps(random: &mut Random) -> Vec<Value> {
 /// Runs the steps on one instance. Returns its state and its context after each step.
 fn play(definition: &Value, steps: &[Value]) -> Vec<String> {
     let checked = parse(&definition.to_string(), Format::Json);
-    let definition = checked.definition.unwrap_or_else(|| panic!("{definition}\n{:?}", checked.faults));
+    let definition = checked.definition.unwrap_or_else(|| panic!("{definition}\n{:?}", checked.errors));
     let (mut registry, mut index, mut now_ms) = (Registry::new(), 0, 0);
     let mut next = |now_ms| {
         index += 1;

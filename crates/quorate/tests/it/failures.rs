@@ -5,8 +5,8 @@ use std::io::Read;
 use bytes::Bytes;
 
 use quorate::{
-    Codec, Context, DecodeError, Fate, LogError, Node, NodeError, ProposeError, ReadError, Snapshot,
-    StartError, StateMachine,
+    Codec, Context, DecodeError, LogError, Node, NodeError, ProposeError, ReadError, Snapshot, StartError,
+    StateMachine, WasApplied,
 };
 
 use crate::cluster::{BOUND, Cluster, Words, all_met, bounded};
@@ -19,7 +19,7 @@ async fn a_panic_in_apply_stops_the_node_with_the_cause_and_no_caller_waits_for_
     bounded(node.ready()).await.expect("the node runs");
     let waiting: Vec<_> = (0..100).map(|n| (node.clone(), n)).collect();
     let failed = bounded(node.propose("panic now".into())).await.expect_err("apply panicked");
-    assert_eq!(failed.fate(), Fate::Unknown, "{failed}");
+    assert_eq!(failed.applied(), WasApplied::Unknown, "{failed}");
     for (node, n) in waiting {
         let after = bounded(node.propose(format!("{n}"))).await.expect_err("the node is going down");
         assert!(matches!(after, ProposeError::Stopped { .. }), "{after}");
@@ -225,7 +225,7 @@ async fn a_reply_that_does_not_decode_is_told_as_applied() {
     let node = Node::builder(dir.path()).start(NewerReplies::default()).await.expect("the node starts");
     let error = bounded(node.propose("once".into())).await.expect_err("the reply is of a newer version");
     assert_eq!(bounded(node.read(|machine| machine.0)).await, Ok(1));
-    assert_eq!(error.fate(), Fate::Applied, "{error}");
+    assert_eq!(error.applied(), WasApplied::Yes, "{error}");
 }
 
 /// Extracts the argument for `skip_entry` from the error message of a node that panicked in `apply`.
@@ -273,7 +273,7 @@ async fn nodes_that_panic_in_apply_get_past_the_entry_when_all_of_them_skip_it()
     ];
     assert_eq!(entry_to_skip(&bounded(nodes[0].stopped()).await), name);
     let repeated = bounded(nodes[1].propose_with(again)).await.expect_err("it is never applied");
-    assert_eq!(repeated.fate(), Fate::NotAccepted, "{repeated}");
+    assert_eq!(repeated.applied(), WasApplied::No, "{repeated}");
     assert_eq!(bounded(nodes[2].propose("after".into())).await, Ok(2));
 }
 
@@ -311,7 +311,7 @@ async fn a_command_that_the_check_refuses_never_enters_the_log() {
     let before = last().await;
     let refused = bounded(node.propose("panic now".into())).await.expect_err("the check refuses it");
     assert!(refused.to_string().contains("no word begins with"), "{refused}");
-    assert_eq!(refused.fate(), Fate::NotAccepted);
+    assert_eq!(refused.applied(), WasApplied::No);
     assert_eq!(bounded(node.propose("two".into())).await, Ok(2));
     assert_eq!(last().await, before.next(), "only the second command has an entry");
 }

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::{Context, Fate, Proposal, ProposeError, RequestId, Snapshot, StateMachine};
+use quorate::{Context, Proposal, ProposeError, RequestId, Snapshot, StateMachine, WasApplied};
 
 use crate::cluster::{Cluster, bounded};
 
@@ -53,9 +53,9 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     }
     for age in [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3_600)] {
         let again = bounded(node.propose_with(keyed("first", 1, age))).await.map(|proposed| proposed.reply);
-        assert_eq!(again, Err(ProposeError::Forgotten), "sent first {age:?} ago");
+        assert_eq!(again, Err(ProposeError::RequestIdExpired), "sent first {age:?} ago");
     }
-    assert_eq!(ProposeError::Forgotten.fate(), Fate::Unknown);
+    assert_eq!(ProposeError::RequestIdExpired.applied(), WasApplied::Unknown);
     let count = bounded(node.read(|machine| machine.0)).await.expect("it leads alone");
     assert_eq!(count, 33, "each request was applied once");
     let kept = bounded(node.propose_with(keyed("large 31", 4 << 20, Duration::from_secs(1)))).await;

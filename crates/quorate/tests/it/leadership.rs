@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate::{ClusterError, ClusterRefusal, Fate, Role};
+use quorate::{ClusterError, ClusterRefusal, Role, WasApplied};
 
 use crate::cluster::{Cluster, bounded, hand_over, leader};
 
@@ -25,7 +25,7 @@ async fn any_node_can_be_asked_for_another_leader() {
     }
     let refused = bounded(nodes[1].transfer_leadership(Some(9))).await.expect_err("there is no node 9");
     assert!(matches!(refused, ClusterError::Refused(ClusterRefusal::NotVoter(_))), "{refused}");
-    assert_eq!(refused.fate(), Fate::NotAccepted);
+    assert_eq!(refused.applied(), WasApplied::No);
     for node in &nodes {
         bounded(node.stop_at_once()).await;
     }

@@ -114,7 +114,11 @@ async fn the_same_request_id_gets_the_first_answer_also_after_a_leader_change_an
         let again = bounded(node.propose_with(request("once"))).await.expect("two of three remain").reply;
         assert_eq!(again, first);
         let other = bounded(node.propose_with(request("another"))).await.map(|proposed| proposed.reply);
-        assert_eq!(other, Err(ProposeError::KeyReused), "the same id with another command is refused");
+        assert_eq!(
+            other,
+            Err(ProposeError::IdempotencyConflict),
+            "the same id with another command is refused"
+        );
     }
     let back = cluster.start(gone_id).await;
     assert_eq!(bounded(back.propose_with(request("once"))).await.expect("all are there").reply, first);

@@ -9,7 +9,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{Answered, Effect};
-use quorate_replica::error::{Fate, ProposeError, ReadError};
+use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 use quorate_replica::replica::Replica;
@@ -75,7 +75,7 @@ fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
 
     let effects = node.turn(vec![propose(1, key(), 1, false)]);
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
-    assert_eq!(ProposeError::DiskFull.fate(), Fate::NotAccepted);
+    assert_eq!(ProposeError::DiskFull.applied(), WasApplied::No);
     assert_eq!(node.replica.status().metrics.refused_disk_full, 1);
 
     let effects = node.turn(vec![Input::Tick { elapsed: 100 }]);

@@ -16,7 +16,7 @@ use quorate_replica::applier::Applier;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::divergence::Difference;
 use quorate_replica::effect::{ApplyBatch, Effect, Outcome};
-use quorate_replica::error::{Fate, ProposeError};
+use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::peer_codec;
 use quorate_replica::peer_message::PeerMessage;
@@ -552,17 +552,17 @@ impl Clients {
             }
             Err(error) => error,
         };
-        let unknown = error.fate() == Fate::Unknown;
+        let unknown = error.applied() == WasApplied::Unknown;
         match error {
             ProposeError::NoLeader { .. } => self.count("no leader"),
             ProposeError::Overloaded => self.count("overloaded"),
             ProposeError::DiskFull => self.count("disk full"),
             ProposeError::Removed => self.count("removed"),
             ProposeError::TimedOut => self.count("timed out"),
-            ProposeError::Forgotten => self.count("forgotten"),
+            ProposeError::RequestIdExpired => self.count("forgotten"),
             ProposeError::SessionUnknown => self.count("session unknown"),
             ProposeError::TooLarge { .. }
-            | ProposeError::KeyReused
+            | ProposeError::IdempotencyConflict
             | ProposeError::Malformed(_)
             | ProposeError::ReplyMalformed(_)
             | ProposeError::Stopped { .. } => panic!("{error}"),

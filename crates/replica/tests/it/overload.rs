@@ -7,7 +7,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::NodeId;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{Answered, Effect};
-use quorate_replica::error::{Fate, ProposeError};
+use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Now};
 use quorate_replica::peer_message::ForwardAnswer;
 use quorate_replica::replica::Replica;
@@ -40,7 +40,7 @@ fn a_leader_without_room_refuses_its_own_callers_at_once() {
         !refused.is_empty() && refused.iter().all(|error| *error == ProposeError::Overloaded),
         "{refused:?}"
     );
-    assert_eq!(ProposeError::Overloaded.fate(), Fate::NotAccepted);
+    assert_eq!(ProposeError::Overloaded.applied(), WasApplied::No);
     assert_eq!(refused.len() + pending_len, 20, "those that got a place in the log wait for it");
 }
 

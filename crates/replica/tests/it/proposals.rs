@@ -9,7 +9,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::Answered;
-use quorate_replica::error::{Fate, ProposeError};
+use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
@@ -254,7 +254,7 @@ fn a_reply_that_is_too_large_to_travel_is_told_as_applied() {
     let Some((Ticket(8), ForwardAnswer::Answered(Answered { outcome: Err(error), .. }))) = told else {
         panic!("{told:?}");
     };
-    assert_eq!(error.fate(), Fate::Applied);
+    assert_eq!(error.applied(), WasApplied::Yes);
     assert!(error.to_string().contains("it has 8 bytes, and the leader can send 7 at most"), "{error}");
     // A caller at the leader gets the reply.
     solo.turn(vec![propose(1, None, 5, false)]);

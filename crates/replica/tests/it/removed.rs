@@ -8,7 +8,7 @@ use quorate_raft::types::NodeId;
 use quorate_replica::cluster::{ClusterError, ClusterRequest};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{Answered, Effect};
-use quorate_replica::error::{Fate, ProposeError, ReadError};
+use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
 
@@ -57,7 +57,7 @@ fn a_removed_node_refuses_its_callers_at_once() {
     assert_eq!(told, refused(4));
     assert!(turn(&mut replica, vec![Input::Refused(false)]).is_empty());
     assert!(turn(&mut replica, ask(7)).is_empty(), "it is a member after all");
-    assert_eq!(ProposeError::Removed.fate(), Fate::NotAccepted);
-    assert_eq!(ClusterError::Removed.fate(), Fate::NotAccepted);
+    assert_eq!(ProposeError::Removed.applied(), WasApplied::No);
+    assert_eq!(ClusterError::Removed.applied(), WasApplied::No);
     assert!(ReadError::Removed.to_string().contains("removed from the cluster"));
 }

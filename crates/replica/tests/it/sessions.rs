@@ -7,7 +7,7 @@ use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::applier::Applier;
 use quorate_replica::effect::{ApplyBatch, Outcome, Waiting};
-use quorate_replica::error::{Fate, ProposeError};
+use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
@@ -174,7 +174,7 @@ fn requests_of_a_session_may_come_in_any_order() {
 
 #[test]
 fn what_is_acknowledged_is_forgotten_and_never_applied_again() {
-    assert_eq!(ProposeError::Forgotten.fate(), Fate::Unknown);
+    assert_eq!(ProposeError::RequestIdExpired.applied(), WasApplied::Unknown);
     Script::check(
         SessionLimits::default(),
         3,
@@ -182,7 +182,7 @@ fn what_is_acknowledged_is_forgotten_and_never_applied_again() {
             (0, Open(1), opened()),
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(1, 2, 1, 1), ok(2)),
-            (0, Add(1, 1, 0, 1), Err(ProposeError::Forgotten)),
+            (0, Add(1, 1, 0, 1), Err(ProposeError::RequestIdExpired)),
             // The acknowledged sequence never falls, and a request cannot acknowledge its own sequence or a later one.
             (0, Add(1, 2, 99, 1), ok(2)),
             (0, Add(1, 3, 99, 1), ok(3)),
@@ -199,9 +199,9 @@ fn a_request_id_with_another_command_is_refused() {
         &[
             (0, Open(1), opened()),
             (0, Add(1, 1, 0, 5), ok(5)),
-            (0, Add(1, 1, 0, 6), Err(ProposeError::KeyReused)),
+            (0, Add(1, 1, 0, 6), Err(ProposeError::IdempotencyConflict)),
             (0, Key("k", 7), ok(12)),
-            (0, Key("k", 8), Err(ProposeError::KeyReused)),
+            (0, Key("k", 8), Err(ProposeError::IdempotencyConflict)),
             (0, Key("k", 7), ok(12)),
         ],
     );
@@ -233,7 +233,7 @@ fn a_command_that_does_not_decode_is_refused_alike_each_time() {
             (0, Open(1), opened()),
             (0, Bad(1, 1), malformed.clone()),
             (0, Bad(1, 1), malformed),
-            (0, Add(1, 1, 0, 5), Err(ProposeError::KeyReused)),
+            (0, Add(1, 1, 0, 5), Err(ProposeError::IdempotencyConflict)),
             (0, Add(1, 0, 0, 5), Err(ProposeError::Malformed("sequences of a session start at 1".into()))),
         ],
     );
@@ -264,7 +264,7 @@ fn the_least_recently_used_session_goes_when_there_are_too_many() {
 #[test]
 fn a_session_that_was_forgotten_is_not_opened_again() {
     let limits = SessionLimits { max_sessions_len: 1, max_forgotten_len: 2, ..SessionLimits::default() };
-    let forgotten = || Err(ProposeError::Forgotten);
+    let forgotten = || Err(ProposeError::RequestIdExpired);
     Script::check(
         limits,
         2,
@@ -299,7 +299,7 @@ fn the_lowest_reply_goes_when_a_session_keeps_too_many() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(1, 2, 0, 1), ok(2)),
             (0, Add(1, 3, 0, 1), ok(3)),
-            (0, Add(1, 1, 0, 1), Err(ProposeError::Forgotten)),
+            (0, Add(1, 1, 0, 1), Err(ProposeError::RequestIdExpired)),
             (0, Add(1, 2, 0, 1), ok(2)),
             (0, Add(1, 3, 0, 1), ok(3)),
         ],
@@ -327,7 +327,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(2, 4, 0, 1), ok(5)),
             (0, Add(3, 1, 0, 1), ok(6)),
             (0, Add(1, 1, 0, 1), ok(1)),
-            (0, Add(2, 2, 0, 1), Err(ProposeError::Forgotten)),
+            (0, Add(2, 2, 0, 1), Err(ProposeError::RequestIdExpired)),
             (0, Add(2, 4, 0, 1), ok(5)),
             // With the next command, the stored replies exceed their total byte limit, so an old reply is evicted. Repeat the command to check that
             // its own reply was kept.
@@ -343,7 +343,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
     let one = 106;
-    let forgotten = || Err(ProposeError::Forgotten);
+    let forgotten = || Err(ProposeError::RequestIdExpired);
     let start = 100_000;
     for limits in [
         SessionLimits { max_keys_len: 2, ..SessionLimits::default() },
@@ -462,7 +462,11 @@ fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
         assert_eq!(run.by(3).ask(2 * HOUR_MS, &Key("evicted", 1)), ok(2));
         assert!(run.flood(2 * HOUR_MS, 500) < 70);
         run.restart(&limits);
-        assert_eq!(run.ask(2 * HOUR_MS, &Key("evicted", 1)), Err(ProposeError::Forgotten), "exactly once");
+        assert_eq!(
+            run.ask(2 * HOUR_MS, &Key("evicted", 1)),
+            Err(ProposeError::RequestIdExpired),
+            "exactly once"
+        );
         assert_eq!(run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)), ok(1), "within its reserve");
         assert_eq!(run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)), ok(3), "it has lost no key");
         assert_eq!(run.by(4).ask(2 * HOUR_MS, &Key("first", 1)), ok(4), "a new principal");
@@ -486,9 +490,9 @@ fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
     }
     run.restart(&limits);
     let retry = Again("a", 1, 2 * HOUR_MS);
-    assert_eq!(run.by(1).ask(3 * HOUR_MS, &retry), Err(ProposeError::Forgotten));
+    assert_eq!(run.by(1).ask(3 * HOUR_MS, &retry), Err(ProposeError::RequestIdExpired));
     assert_eq!(run.ask(3 * HOUR_MS, &Key("d", 1)), ok(4));
-    assert_eq!(run.ask(3 * HOUR_MS, &retry), Err(ProposeError::Forgotten), "also with a new share");
+    assert_eq!(run.ask(3 * HOUR_MS, &retry), Err(ProposeError::RequestIdExpired), "also with a new share");
 }
 
 #[test]
@@ -509,5 +513,5 @@ fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
     }
     run.restart(&limits);
     assert_eq!(run.by(1).ask(0, &Add(10, 1, 0, 1)), ok(1), "the session is open and has its replies");
-    assert_eq!(run.ask(0, &Open(4)), Err(ProposeError::Forgotten), "its closed sessions stay closed");
+    assert_eq!(run.ask(0, &Open(4)), Err(ProposeError::RequestIdExpired), "its closed sessions stay closed");
 }

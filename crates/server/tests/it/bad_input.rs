@@ -23,12 +23,12 @@ async fn raw(cluster: &Cluster, request: &str) -> String {
 async fn malformed_json_is_told_with_line_and_column() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster.post(INSTANCES, "{\n  \"id\": \"a\",\n  \"id: 1}").await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{problem}");
+    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{problem}");
     assert_eq!(problem["place"]["line"], 3, "{problem}");
     assert!(problem["place"]["column"].as_u64().unwrap() > 0);
     for bad in ["", "null", "[]", "{\"id\":\"a\"}x", "{\"id\":\"a\",\"id\":\"b\"}", "\u{feff}{}"] {
         let (status, problem) = cluster.post(INSTANCES, bad).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{bad:?}");
+        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad:?}");
     }
     let twice = "{\"context\":{\"a\":[{\"b\":1,\"b\":2}]}}";
     let huge = "{\"context\":{\"n\":123456789012345678901}}";
@@ -36,7 +36,7 @@ async fn malformed_json_is_told_with_line_and_column() {
         [(twice, "context.a[0].b: duplicate key"), (huge, "context.n: the number does not fit")]
     {
         let (status, problem) = cluster.post(INSTANCES, bad).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{problem}");
+        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{problem}");
         assert!(problem["detail"].as_str().unwrap().starts_with(words), "{problem}");
     }
     let deep = format!("{{\"context\":{{\"a\":{}{}}}}}", "[".repeat(5_000), "]".repeat(5_000));
@@ -149,7 +149,7 @@ async fn a_body_that_does_not_arrive_ends_the_request() {
     )
     .await;
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
-    assert!(answer.contains("\"code\":\"too_slow\""), "{answer}");
+    assert!(answer.contains("\"code\":\"request_timeout\""), "{answer}");
 }
 
 #[tokio::test]

@@ -129,8 +129,7 @@ async fn without_a_quorum_nothing_is_promised() {
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=300ms"), r#"{"event":"start"}"#);
     let (status, problem) = cluster.check(ask).await;
     assert!(
-        (status == 504 && problem["fate"] == "unknown")
-            || (status == 503 && problem["fate"] == "not_accepted"),
+        (status == 504 && problem["applied"] == "unknown") || (status == 503 && problem["applied"] == "no"),
         "{status} {problem}"
     );
     let (status, problem) = cluster.get(&format!("{INSTANCES}/a?timeout=300ms")).await;
@@ -139,7 +138,7 @@ async fn without_a_quorum_nothing_is_promised() {
         (503, Some("no_leader")),
         "a read is never stale: {problem}"
     );
-    assert_eq!(problem["fate"], "not_accepted");
+    assert_eq!(problem["applied"], "no");
     // Wait until the node knows no leader. Then it forwards no proposal, so a timeout must be reported as "not accepted", not as "unknown".
     while !cluster.get("/v1/cluster?timeout=50ms").await.1["leader"].is_null() {}
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=100ms"), r#"{"event":"start"}"#);
@@ -153,11 +152,7 @@ async fn without_a_quorum_nothing_is_promised() {
     ] {
         let (status, problem) = cluster.check(ask).await;
         assert_eq!((status, problem["code"].as_str()), (503, Some("no_leader")), "{problem}");
-        assert_eq!(
-            (&problem["fate"], &problem["leader"]),
-            (&json!("not_accepted"), &Value::Null),
-            "{problem}"
-        );
+        assert_eq!((&problem["applied"], &problem["leader"]), (&json!("no"), &Value::Null), "{problem}");
     }
 }
 
@@ -195,12 +190,12 @@ async fn the_leadership_moves_to_the_chosen_node_and_a_stopping_leader_hands_it_
     }
     for (body, status, code) in [
         (r#"{"to":9}"#, 409, "refused"),
-        (r#"{"to":0}"#, 400, "malformed"),
-        (r#"{"node":1}"#, 400, "malformed"),
+        (r#"{"to":0}"#, 400, "invalid_argument"),
+        (r#"{"node":1}"#, 400, "invalid_argument"),
     ] {
         let (told_status, problem) = cluster.post("/v1/cluster/transfer", body).await;
         assert_eq!((told_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
-        assert_eq!(problem["fate"], "not_accepted");
+        assert_eq!(problem["applied"], "no");
     }
     cluster.hand_over(3).await;
     cluster.servers.remove(2).shutdown().await;
@@ -234,17 +229,17 @@ async fn members_come_and_go() {
     node.wait(|status| status.voter).await.unwrap();
     for (ask, status, code) in [
         (post("/v1/cluster/members", &body), 409, "refused"),
-        (post("/v1/cluster/members", r#"{"peer":"node-4"}"#), 400, "malformed"),
-        (post("/v1/cluster/members", r#"{"peer":"127.0.0.1:0"}"#), 400, "malformed"),
+        (post("/v1/cluster/members", r#"{"peer":"node-4"}"#), 400, "invalid_argument"),
+        (post("/v1/cluster/members", r#"{"peer":"127.0.0.1:0"}"#), 400, "invalid_argument"),
         (post("/v1/cluster/members", r#"{"peer":"x:1","id":2}"#), 409, "refused"),
-        (post("/v1/cluster/members", r#"{"address":"x:1"}"#), 400, "malformed"),
+        (post("/v1/cluster/members", r#"{"address":"x:1"}"#), 400, "invalid_argument"),
         (post("/v1/cluster/members/9/promote", ""), 409, "refused"),
         (post("/v1/cluster/members/9", "").method("DELETE"), 409, "refused"),
-        (post("/v1/cluster/members/x", "").method("DELETE"), 400, "malformed"),
+        (post("/v1/cluster/members/x", "").method("DELETE"), 400, "invalid_argument"),
     ] {
         let (told_status, problem) = cluster.check(ask).await;
         assert_eq!((told_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
-        assert_eq!(problem["fate"], "not_accepted");
+        assert_eq!(problem["applied"], "no");
     }
     let (status, told) = cluster.check(post("/v1/cluster/members/4", "").method("DELETE")).await;
     assert_eq!((status, told), (200, json!({ "id": 4 })));

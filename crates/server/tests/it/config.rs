@@ -25,7 +25,7 @@ fn check(
         .collect();
     let place = format!("{}:", path.display());
     ServerConfig::load(Some(&path), variables, &overrides)
-        .map_err(|error| error.faults.into_iter().map(|fault| fault.replace(&place, "file:")).collect())
+        .map_err(|error| error.errors.into_iter().map(|error| error.replace(&place, "file:")).collect())
 }
 
 fn origin(config: &ServerConfig, key: &str) -> String {
@@ -103,7 +103,7 @@ fn a_setting_whose_name_speaks_of_a_secret_is_masked() {
 fn every_mistake_is_told_with_its_place_and_a_way_out() {
     let file =
         "[listne]\napi = \"x\"\n[listen]\napu = \"127.0.0.1:1\"\n[timeouts]\nelection = \"soon\"\nread = 5\n";
-    let faults = check(file, &[("QUORATE_NODE__IDD", "1")], &[("node.id", "x")]).unwrap_err();
+    let errors = check(file, &[("QUORATE_NODE__IDD", "1")], &[("node.id", "x")]).unwrap_err();
     let expected = [
         ("file:2:1: unknown key `listne.api`", "did you mean `listen.api`?"),
         ("file:4:1: unknown key `listen.apu`", "did you mean `listen.api`?"),
@@ -112,20 +112,20 @@ fn every_mistake_is_told_with_its_place_and_a_way_out() {
         ("QUORATE_NODE__IDD: unknown key `node.idd`", "did you mean `node.id`?"),
         ("--node-id: node.id: invalid number `x`", ""),
     ];
-    assert_eq!(faults.len(), expected.len(), "{faults:#?}");
-    for ((begin, hint), fault) in expected.into_iter().zip(&faults) {
-        assert!(fault.starts_with(begin) && fault.contains(hint), "{begin} … {hint} in {faults:#?}");
+    assert_eq!(errors.len(), expected.len(), "{errors:#?}");
+    for ((begin, hint), error) in expected.into_iter().zip(&errors) {
+        assert!(error.starts_with(begin) && error.contains(hint), "{begin} … {hint} in {errors:#?}");
     }
 }
 
 #[test]
 fn a_file_that_is_no_toml_or_is_not_there_is_told() {
-    let faults = check("[listen\n", &[], &[]).unwrap_err();
-    assert!(faults[0].starts_with("file:1:"), "{faults:?}");
-    let faults = check("id = 1\n", &[], &[]).unwrap_err();
-    assert!(faults[0].starts_with("file:1:1: unknown key `id`"), "{faults:?}");
+    let errors = check("[listen\n", &[], &[]).unwrap_err();
+    assert!(errors[0].starts_with("file:1:"), "{errors:?}");
+    let errors = check("id = 1\n", &[], &[]).unwrap_err();
+    assert!(errors[0].starts_with("file:1:1: unknown key `id`"), "{errors:?}");
     let missing = ServerConfig::load(Some("/nonexistent/quorate.toml".as_ref()), [], &[]).unwrap_err();
-    assert!(missing.faults[0].contains("/nonexistent/quorate.toml"), "{missing}");
+    assert!(missing.errors[0].contains("/nonexistent/quorate.toml"), "{missing}");
 }
 
 #[test]
@@ -147,8 +147,8 @@ fn what_does_not_fit_together_is_told() {
         ("[log]\nlevel = \"inof\"\n".to_owned(), "invalid level `inof`"),
         ("[log]\nlevel = \"quorate=debg,info\"\n".to_owned(), "did you mean `debug`?"),
     ] {
-        let faults = check(&file, &[], &[]).unwrap_err();
-        assert!(faults.iter().any(|fault| fault.contains(word)), "{word} in {faults:#?}");
+        let errors = check(&file, &[], &[]).unwrap_err();
+        assert!(errors.iter().any(|error| error.contains(word)), "{word} in {errors:#?}");
     }
     let open = "[listen]\napi = \"0.0.0.0:7480\"\ninsecure = true\n";
     assert!(check(open, &[], &[]).unwrap().listen.insecure);
@@ -168,8 +168,8 @@ fn a_number_in_quotes_is_no_number() {
         ),
     ];
     for (file, words) in cases {
-        let faults = check(file, &[], &[]).unwrap_err();
-        assert!(faults.len() == 1 && faults[0].starts_with(words), "{faults:?}");
+        let errors = check(file, &[], &[]).unwrap_err();
+        assert!(errors.len() == 1 && errors[0].starts_with(words), "{errors:?}");
     }
     check("[node]\ndata_dir = \"7\"\n[limits]\nmax_body_bytes = \"65536\"\n", &[], &[]).unwrap();
 }

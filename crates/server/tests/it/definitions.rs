@@ -86,7 +86,7 @@ async fn a_version_stands_for_ever_and_versions_rise() {
     let (status, problem) = cluster.check(put_toml("/v1/machines/job", JOB)).await;
     assert_eq!((status, problem["code"].as_str()), (409, Some("version_conflict")), "{problem}");
     let (status, problem) = cluster.get("/v1/machines/job?version=7").await;
-    assert_eq!((status, problem["code"].as_str()), (404, Some("unknown_machine")), "{problem}");
+    assert_eq!((status, problem["code"].as_str()), (404, Some("machine_not_found")), "{problem}");
 }
 
 #[tokio::test]
@@ -95,12 +95,12 @@ async fn every_fault_of_a_definition_is_told_at_once_with_its_place() {
     let broken = JOB.replace(r#"on.start = "Running""#, r#"on.start = "Runing""#).replace("type =", "tpye =");
     let (status, problem) = cluster.check(put_toml("/v1/machines/job", &broken)).await;
     assert_eq!((status, problem["code"].as_str()), (422, Some("invalid_definition")));
-    let faults = problem["faults"].as_array().unwrap();
-    assert_eq!(faults.len(), 2, "{problem}");
-    assert_eq!(faults[0]["line"], 8);
-    assert!(faults[0]["message"].as_str().unwrap().contains("Runing"), "{problem}");
-    assert!(faults[0]["rendered"].as_str().unwrap().contains('^'), "{problem}");
-    assert_eq!(faults[1]["line"], 15);
+    let errors = problem["errors"].as_array().unwrap();
+    assert_eq!(errors.len(), 2, "{problem}");
+    assert_eq!(errors[0]["line"], 8);
+    assert!(errors[0]["message"].as_str().unwrap().contains("Runing"), "{problem}");
+    assert!(errors[0]["rendered"].as_str().unwrap().contains('^'), "{problem}");
+    assert_eq!(errors[1]["line"], 15);
     assert_eq!(cluster.get("/v1/machines/job").await.0, 404, "nothing of it was applied");
 }
 
@@ -122,7 +122,7 @@ async fn the_media_type_and_the_name_must_fit() {
     assert_eq!((status, problem["code"].as_str()), (415, Some("unsupported_media_type")));
     assert_eq!(cluster.check(get("/v1/machines/job").method("PUT").body(JOB)).await.0, 415);
     let (status, problem) = cluster.check(put_toml("/v1/machines/jobs", JOB)).await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")));
+    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
     assert!(problem["hint"].as_str().unwrap().contains("/v1/machines/job"), "{problem}");
     let (status, problem) =
         cluster.check(put_toml("/v1/machines/job", "a = ").body(b"\xff\xfe".to_vec())).await;

@@ -59,8 +59,8 @@ async fn a_batch_that_a_shutdown_cuts_says_so() {
     {}
     cluster.stop().await;
     let end: Value = serde_json::from_str(&lines.next_line().await.unwrap().expect("an end line")).unwrap();
-    let found = json!([end["complete"], end["responses"], end["error"]["code"], end["error"]["fate"]]);
-    assert_eq!(found, json!([false, 1, "stopping", "not_accepted"]));
+    let found = json!([end["complete"], end["responses"], end["error"]["code"], end["error"]["applied"]]);
+    assert_eq!(found, json!([false, 1, "stopping", "no"]));
 }
 
 #[tokio::test]
@@ -86,11 +86,15 @@ async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     let key = |event: &str| json!({ "machine": "lifecycle", "id": "a", "event": event, "key": "k" });
     let first = answers(cluster.address(), batch(&[key("start"), key("start"), key("stop")])).await;
     assert_eq!((&first[0]["outcome"], &first[0]["index"]), (&json!("committed"), &first[1]["index"]));
-    assert_eq!(first[2]["code"], "key_reused", "{first:?}");
+    assert_eq!(first[2]["code"], "idempotency_conflict", "{first:?}");
     let text = "{\"machine\":\"lifecycle\"\n\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"evnt\":\"stop\"}\r\n[]\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"event\":\"stop\"}";
     let told = answers(cluster.address(), batch_of(text)).await;
     let codes: Vec<_> = told.iter().map(|told| told["code"].as_str()).collect();
-    assert_eq!(codes, [Some("malformed"), Some("malformed"), Some("malformed"), None], "{told:?}");
+    assert_eq!(
+        codes,
+        [Some("invalid_argument"), Some("invalid_argument"), Some("invalid_argument"), None],
+        "{told:?}"
+    );
     assert_eq!(line_numbers(&told), [1, 3, 4, 5], "a blank line is counted");
     let (status, problem) = cluster.post("/v1/proposals", "{}").await;
     assert_eq!((status, &problem["code"]), (415, &json!("unsupported_media_type")));
@@ -177,8 +181,8 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     for (from, code) in [
         (other, (410, "compacted")),
         (format!("{cluster_id}-1.0"), (410, "compacted")),
-        (format!("{cluster_id}-99999.0"), (400, "malformed")),
-        ("1.0".to_owned(), (400, "malformed")),
+        (format!("{cluster_id}-99999.0"), (400, "invalid_argument")),
+        ("1.0".to_owned(), (400, "invalid_argument")),
     ] {
         let (status, problem) = cluster.get(&format!("/v1/watch?from={from}")).await;
         assert_eq!((status, problem["code"].as_str().unwrap()), code, "{from}");
@@ -284,7 +288,7 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
         200
     );
     let (status, problem) = cluster.check(post("/v1/webhooks/x", r#"{"url":"ftp://a"}"#).method("PUT")).await;
-    assert_eq!((status, &problem["code"]), (400, &json!("malformed")));
+    assert_eq!((status, &problem["code"]), (400, &json!("invalid_argument")));
     cluster.stop().await;
 }
 
@@ -406,7 +410,7 @@ async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     let lines = ["a", "a", "b", "a"].map(|id| json!({ "machine": "lifecycle", "id": id }).to_string());
     let ask = get("/v1/proposals?timeout=2s").method("POST").header("content-type", "application/x-ndjson");
     let told = answers(cluster.address(), ask.body(lines.join("\n"))).await;
-    let is_unsent = |told: &Value| told["code"] == "not_ready" && told["fate"] == "not_accepted";
+    let is_unsent = |told: &Value| told["code"] == "not_ready" && told["applied"] == "no";
     assert_eq!(told.iter().map(is_unsent).collect::<Vec<_>>(), [false, true, false, true], "{told:?}");
     cluster.stop().await;
 }

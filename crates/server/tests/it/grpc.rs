@@ -46,7 +46,10 @@ async fn probes_need_no_credentials_and_accept_only_small_requests() {
     let checked = client.call(HEALTH, &[]).read().await;
     assert!(checked.contains(r#""grpc-status": "0""#), "{checked}");
     client.open("POST", HEALTH, GRPC, prefix(1 << 20)).ends_with("too_large", "a large message").await;
-    client.open("POST", HEALTH, GRPC, prefix(0).repeat(2)).ends_with("malformed", "a second message").await;
+    client
+        .open("POST", HEALTH, GRPC, prefix(0).repeat(2))
+        .ends_with("invalid_argument", "a second message")
+        .await;
     client.open("GET", "/livez", "text/plain", vec![0; 8 << 10]).ends_with("too_large", "a large body").await;
 }
 
@@ -97,6 +100,6 @@ async fn a_message_that_does_not_arrive_ends_the_call() {
     let cluster = Cluster::one_with(|config| config.timeouts.body = Duration::from_millis(50)).await;
     let client = H2::plain(&cluster.servers[0]).await;
     for path in METHODS.into_iter().chain([HEALTH]) {
-        client.open("POST", path, GRPC, prefix(100)).ends_with("too_slow", path).await;
+        client.open("POST", path, GRPC, prefix(100)).ends_with("request_timeout", path).await;
     }
 }

@@ -31,14 +31,14 @@ async fn the_same_key_with_another_body_is_refused() {
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     cluster.check(start(r#"{"event":"start"}"#).header("Idempotency-Key", "k")).await;
     let (status, outcome) = cluster.check(start(r#"{"event":"stop"}"#).header("Idempotency-Key", "k")).await;
-    assert_eq!((status, outcome["code"].as_str()), (409, Some("key_reused")), "{outcome}");
+    assert_eq!((status, outcome["code"].as_str()), (409, Some("idempotency_conflict")), "{outcome}");
     assert_eq!(outcome["outcome"], "rejected");
     let create = post(INSTANCES, r#"{"id":"b"}"#).header("Idempotency-Key", "k");
     let (status, outcome) = cluster.check(create).await;
-    assert_eq!((status, outcome["code"].as_str()), (409, Some("key_reused")));
+    assert_eq!((status, outcome["code"].as_str()), (409, Some("idempotency_conflict")));
 }
 
-/// The server chooses the instance id. A retry must propose the same id, otherwise it would be rejected as `key_reused`.
+/// The server chooses the instance id. A retry must propose the same id, otherwise it would be rejected as `idempotency_conflict`.
 #[tokio::test]
 async fn a_creation_without_an_id_is_retried_with_its_key() {
     let cluster = Cluster::one().await;
@@ -59,7 +59,7 @@ async fn a_session_is_opened_once_and_its_requests_are_applied_once() {
     let ask = start(r#"{"event":"start"}"#).header("Quorate-Request", &format!("{SESSION}:1"));
     let (status, problem) = cluster.check(ask.clone()).await;
     assert_eq!((status, problem["code"].as_str()), (504, Some("session_unknown")), "{problem}");
-    assert_eq!(problem["fate"], "unknown");
+    assert_eq!(problem["applied"], "unknown");
     for _ in 0..2 {
         let (status, opened) = cluster.post("/v1/sessions", &json!({ "id": SESSION }).to_string()).await;
         assert_eq!((status, opened["id"].as_str()), (200, Some(SESSION)));
@@ -71,8 +71,8 @@ async fn a_session_is_opened_once_and_its_requests_are_applied_once() {
     assert_eq!(cluster.check(acknowledging).await.0, 200);
     let forgotten = start(r#"{"event":"start"}"#).header("Quorate-Request", &format!("{SESSION}:1"));
     let (status, problem) = cluster.check(forgotten).await;
-    assert_eq!((status, problem["code"].as_str()), (504, Some("forgotten")), "{problem}");
-    assert_eq!(problem["fate"], "unknown");
+    assert_eq!((status, problem["code"].as_str()), (504, Some("request_id_expired")), "{problem}");
+    assert_eq!(problem["applied"], "unknown");
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn headers_that_make_no_sense_are_refused() {
             ask = ask.header(name, value);
         }
         let (status, problem) = cluster.check(ask).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{headers:?}");
+        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{headers:?}");
     }
     for bad in [r#"{"id":"x"}"#, r#"{"id":1}"#, "{}", r#"{"id":"00112233445566778899aabbccddeeff","a":1}"#] {
         assert_eq!(cluster.post("/v1/sessions", bad).await.0, 400, "{bad}");

@@ -13,10 +13,10 @@ async fn an_instance_is_created_once_in_its_initial_state() {
     assert_eq!(created["outcome"], "created");
     assert_eq!((created["state"].as_str(), created["revision"].as_u64()), (Some("Init"), Some(1)));
     let (status, again) = cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
-    assert_eq!((status, again["code"].as_str()), (409, Some("exists")), "{again}");
+    assert_eq!((status, again["code"].as_str()), (409, Some("already_exists")), "{again}");
     assert_eq!(again["outcome"], "rejected");
     let (status, unknown) = cluster.post("/v1/machines/nothing/instances", "{}").await;
-    assert_eq!((status, unknown["code"].as_str()), (404, Some("unknown_machine")), "{unknown}");
+    assert_eq!((status, unknown["code"].as_str()), (404, Some("machine_not_found")), "{unknown}");
     let (status, context) = cluster.post(INSTANCES, r#"{"context":{"a":1}}"#).await;
     assert_eq!((status, context["code"].as_str()), (409, Some("payload_invalid")), "{context}");
 }
@@ -45,10 +45,10 @@ async fn an_id_survives_the_path() {
         assert_eq!(status, 200, "{id}");
     }
     let (status, problem) = cluster.get(&format!("{INSTANCES}/%FF")).await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")));
+    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
     for bad in ["", "..", "a\u{7}"] {
         let (status, problem) = cluster.post(INSTANCES, &json!({ "id": bad }).to_string()).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{bad:?}");
+        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad:?}");
     }
 }
 
@@ -65,9 +65,9 @@ async fn an_instance_shows_where_it_stands_and_what_it_takes() {
     );
     assert_eq!(shown["created_ms"], shown["changed_ms"]);
     let (status, problem) = cluster.get(&format!("{INSTANCES}/b")).await;
-    assert_eq!((status, problem["code"].as_str()), (404, Some("unknown_instance")));
+    assert_eq!((status, problem["code"].as_str()), (404, Some("instance_not_found")));
     let (status, problem) = cluster.get("/v1/machines/lifecycl/instances/b").await;
-    assert_eq!((status, problem["code"].as_str()), (404, Some("unknown_machine")));
+    assert_eq!((status, problem["code"].as_str()), (404, Some("machine_not_found")));
     assert!(problem["detail"].as_str().unwrap().contains("lifecycle"), "{problem}");
 }
 
@@ -97,7 +97,7 @@ async fn pages_of_a_list_meet_without_gap_or_overlap() {
         ["limit=0", "limit=1001", "limit=x", "cursor=zz", "cursor=a", "cursor=", "cursor=ff", "state=Nowhere"]
     {
         let (status, problem) = cluster.get(&format!("{INSTANCES}?{bad}")).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{bad}");
+        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad}");
     }
     assert_eq!(cluster.get(&format!("{INSTANCES}?limit=1000")).await.0, 200);
 }
@@ -172,11 +172,11 @@ async fn history_that_is_no_longer_kept_is_answered_compacted() {
 async fn unknown_parameters_are_errors() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster.get(&format!("{INSTANCES}?sate=Init")).await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")));
+    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
     assert!(problem["hint"].as_str().unwrap().contains("state"), "{problem}");
     for bad in ["?timeout=soon", "?timeout=0s", "?consistency=quick", "?timeout=1s&timeout=2s"] {
         let (status, problem) = cluster.check(get(&format!("/v1/machines/lifecycle/count{bad}"))).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{bad}");
+        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad}");
     }
     let (status, _) = cluster.post(&format!("{INSTANCES}?consistency=stale"), "{}").await;
     assert_eq!(status, 400, "a write has no consistency to choose");

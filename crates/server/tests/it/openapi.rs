@@ -102,7 +102,7 @@ async fn the_answers_of_all_routes_fit_their_description() {
         let method = ask.method.to_lowercase();
         let answer =
             &page["paths"][&path][&method]["responses"]["2XX"]["content"]["application/json"]["schema"];
-        assert!(answer.is_object() && value["fate"].is_null(), "{method} {path}: {status} {value}");
+        assert!(answer.is_object() && value["applied"].is_null(), "{method} {path}: {status} {value}");
         misfits.extend(misfit(&page, answer, &value, &path));
         tried.insert((path, method));
     }

@@ -16,7 +16,7 @@ async fn a_node_that_serves_is_live_and_ready() {
     let health = cluster.get_until("/readyz?verbose&exclude=disk,applied", |status, _| status == 200).await;
     assert_eq!(health["checks"].as_array().unwrap().len(), 4);
     let (status, problem) = cluster.get("/readyz?exclude=nothing").await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")));
+    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
 }
 
 #[tokio::test]

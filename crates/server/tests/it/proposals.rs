@@ -73,8 +73,8 @@ async fn every_rejection_has_its_status() {
     }
     let large = json!({ "event": "go", "data": { "x": "x".repeat(70 << 10) } }).to_string();
     for (path, body, status, code) in [
-        ("/v1/machines/n/instances/x/proposals", r#"{"event":"go"}"#, 404, "unknown_machine"),
-        ("/v1/machines/m/instances/y/proposals", r#"{"event":"go"}"#, 404, "unknown_instance"),
+        ("/v1/machines/n/instances/x/proposals", r#"{"event":"go"}"#, 404, "machine_not_found"),
+        ("/v1/machines/m/instances/y/proposals", r#"{"event":"go"}"#, 404, "instance_not_found"),
         (PROPOSALS, r#"{"event":"nothing"}"#, 409, "unknown_event"),
         (PROPOSALS, r#"{"event":"end"}"#, 409, "no_transition"),
         (PROPOSALS, r#"{"to":"Z"}"#, 409, "no_transition"),
@@ -105,7 +105,7 @@ async fn a_proposal_names_an_event_or_a_state_and_nothing_that_is_not_known() {
         r#"{"event":"no good"}"#,
     ] {
         let (status, problem) = cluster.post(PROPOSALS, bad).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("malformed")), "{bad} {problem}");
+        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad} {problem}");
     }
     assert_eq!(cluster.post(&format!("{PROPOSALS}?explain=maybe"), r#"{"event":"go"}"#).await.0, 400);
 }

@@ -86,7 +86,7 @@ async fn what_a_later_version_brings_is_named_and_never_answered_as_if_it_were()
         let (status, problem) = cluster.check(post(path, "").method(method)).await;
         assert_eq!((status, problem["code"].as_str()), (501, Some("not_supported")), "{method} {path}");
         assert!(problem["detail"].as_str().unwrap().contains(word), "{problem}");
-        assert_eq!(problem["fate"], "not_accepted");
+        assert_eq!(problem["applied"], "no");
     }
 }
 

@@ -106,7 +106,7 @@ async fn instances_move_to_a_new_version_in_steps() {
     let next = JOB.replace("Queued", "Waiting").replace("version = 1", "version = 2");
     cluster.check(put_toml("/v1/machines/job", &next)).await;
     let plan = cluster.get("/v1/machines/job/migration").await.1;
-    assert_eq!(plan["rows"][0]["fault"], "version 2 has no state \"Queued\"", "{plan}");
+    assert_eq!(plan["rows"][0]["error"], "version 2 has no state \"Queued\"", "{plan}");
     let with =
         next.replace("version = 2", "version = 3") + "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\n";
     cluster.check(put_toml("/v1/machines/job", &with)).await;

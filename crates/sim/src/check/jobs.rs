@@ -164,7 +164,7 @@ impl Jobs {
             return Ok("defined".to_owned());
         }
         if self.newest == 0 {
-            return Err("unknown_machine");
+            return Err("machine_not_found");
         }
         match command {
             Command::Create { id, context, .. } => {
@@ -205,13 +205,13 @@ impl Jobs {
     }
 
     fn place(&self, id: &str) -> Result<usize, &'static str> {
-        self.jobs.iter().position(|job| job.id == *id).ok_or("unknown_instance")
+        self.jobs.iter().position(|job| job.id == *id).ok_or("instance_not_found")
     }
 
     fn create(&mut self, id: &str, context: &str, now_ms: u64) -> Result<String, &'static str> {
         self.time_out(id, now_ms);
         if self.place(id).is_ok() {
-            return Err("exists");
+            return Err("already_exists");
         }
         let (id, owner) = (id.to_owned(), context.split('"').nth(3).unwrap_or_default().to_owned());
         let (version, since_ms) = (self.newest, now_ms);

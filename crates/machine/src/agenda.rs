@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use quorate_replica::planted::{self, Bug};
-
 use crate::data::Data;
 use crate::definition::{Definition, StateId};
 use crate::instance::Instance;
@@ -117,7 +115,6 @@ impl Agenda {
             let aged = self.aged.get(&(Arc::clone(machine), *version, *state))?;
             aged.range((from, Bound::Unbounded)).next()
         };
-        let oldest = states.iter().filter_map(first);
-        if planted::is(Bug::NewestTaken) { oldest.max() } else { oldest.min() }
+        states.iter().filter_map(first).min()
     }
 }

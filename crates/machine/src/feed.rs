@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use quorate_api::feed::{EventFilter, Place};
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::{Context, DecodeError};
 
 use crate::definition::Definition;
@@ -107,7 +106,7 @@ impl Feed {
     /// Adds an event for the last transition of an instance.
     pub(crate) fn tell_move(&mut self, definition: &Definition, id: &Arc<str>, instance: &Instance) {
         let Move { from, to, cause, version, stamp } = instance.last_move();
-        if self.gone.is_none() || *cause == Cause::Timeout && planted::is(Bug::FeedForgetsTimeouts) {
+        if self.gone.is_none() {
             return;
         }
         let state = |state| Some(definition.shared_state(state));

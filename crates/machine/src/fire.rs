@@ -2,7 +2,6 @@
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
-use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::Context;
 
 use crate::agenda::Agenda;
@@ -312,7 +311,7 @@ pub(crate) fn admit(definition: &Definition, subject: &Subject<'_>) -> Result<()
         Some(group) => agenda.crowd(definition, state, group),
         None => machine.count_in(state),
     };
-    if count < max || planted::is(Bug::LimitIgnored) {
+    if count < max {
         return Ok(());
     }
     let group = group.map_or_else(|| "null".to_owned(), |group| group.to_json().to_string());

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_replica::planted::{self, Bug};
-
 use crate::definition::{Definition, StateId};
 use crate::instance::Instance;
 use crate::shared_map::SharedMap;
@@ -25,12 +23,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// The newest version of the machine.
     pub(crate) fn latest(&self) -> &Arc<Definition> {
-        let newest = if planted::is(Bug::VersionsOrderedAsText) {
-            self.versions.iter().max_by_key(|(version, _)| version.to_string())
-        } else {
-            self.versions.last_key_value()
-        };
-        newest.expect("a machine has at least one version").1
+        self.versions.last_key_value().expect("a machine has at least one version").1
     }
 
     /// The definition of an instance.

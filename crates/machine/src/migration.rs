@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::migration::{MigrationPlan, MigrationRow};
-use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::Context;
 
 use crate::agenda::Aged;
@@ -358,9 +357,7 @@ impl Definition {
         }
         // A migration does not restart a running timer, but the new version decides how long it lasts.
         let was_running = old.is_final(state) || old.timeout(state).is_some();
-        let continues = was_running
-            && old.is_final(state) == self.is_final(to)
-            && !planted::is(Bug::MigrationRestartsTimeouts);
+        let continues = was_running && old.is_final(state) == self.is_final(to);
         let timer_ms = if continues { timer_ms } else { now_ms };
         let subject = Subject { id, context: &context, now_ms: timer_ms, ..Subject::at(to, 0, meter) };
         let deadline_ms = match (old.timeout(state), self.timeout(to)) {

@@ -18,7 +18,6 @@ use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
 
 use quorate_api::outcome::RejectionCode;
-use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::DecodeError;
 
 use crate::agenda::Agenda;
@@ -196,7 +195,7 @@ impl Restoring {
         let id: Arc<str> = fields.text(1)?.into();
         let version = fields.number(2)?;
         let places = Places { machine };
-        let deadline_ms = fields.optional_number(10)?.filter(|_| !planted::is(Bug::TimeoutsLostByRestore));
+        let deadline_ms = fields.optional_number(10)?;
         let moves = places.moves(fields.bytes(7)?)?;
         let since_ms = match fields.optional_number(11)? {
             Some(since_ms) => since_ms,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_replica::planted::{self, Bug};
 use quorate_replica::state_machine::Context;
 
 use crate::command::{Command, Proposal};
@@ -43,12 +42,8 @@ impl Registry {
                 | Command::AccessBy { .. } => reject(context, Reason::Malformed, None),
             };
             if matches!(reply, Reply::Rejected(_)) {
-                if !planted::is(Bug::TransactionHalfDone) {
-                    before.into_iter().rev().for_each(|image| self.put_back(image));
-                }
-                if !planted::is(Bug::FeedKeepsFailedSteps) {
-                    self.feed.take_back(told);
-                }
+                before.into_iter().rev().for_each(|image| self.put_back(image));
+                self.feed.take_back(told);
                 let failed = Some(place as u64);
                 return Reply::Transacted(Transacted { replies: vec![reply], failed, index, term });
             }

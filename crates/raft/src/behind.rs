@@ -26,7 +26,6 @@ use std::collections::BTreeSet;
 
 use crate::entry::{HardState, Payload};
 use crate::message::Loss;
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
 use crate::role::RoleState;
@@ -43,7 +42,7 @@ impl Raft {
             self.draw_loss();
         }
         let left_ticks = self.config.greeting_ticks;
-        if left_ticks > 0 && !self.other_voters().is_empty() && !planted::is(Bug::VotesBeforeGreeting) {
+        if left_ticks > 0 && !self.other_voters().is_empty() {
             self.greeting = Some(Greeting { left_ticks, accepted_by: BTreeSet::new() });
         }
     }
@@ -90,7 +89,7 @@ impl Raft {
 
     /// Whether this node may stand for election: the wait after its start is over, and it is not known to have lost acknowledged entries.
     pub(crate) fn may_stand(&self) -> bool {
-        self.greeting.is_none() && (!self.hard_state.behind || planted::is(Bug::OlderCopyVotes))
+        self.greeting.is_none() && !self.hard_state.behind
     }
 
     /// Whether this node is known to hold less than it acknowledged.
@@ -112,7 +111,7 @@ impl Raft {
     /// `loss` is the leader's answer to a data loss that this node has reported. It names the entry up to which the node must catch up. Once that
     /// entry is persisted and committed, the node clears its `behind` flag.
     pub(crate) fn check_held(&mut self, held: EntryId, seal: u64, loss: Option<Loss>) -> bool {
-        if !self.agrees_at(held) && !planted::is(Bug::LossNotNoticed) {
+        if !self.agrees_at(held) {
             if seal == self.seal(self.hard_state.term) {
                 self.note_loss();
             }
@@ -124,8 +123,7 @@ impl Raft {
         self.loss_known_in = Some(self.hard_state.term);
         let is_held = loss.through.index <= self.log.persisted() && self.agrees_at(loss.through);
         let is_settled = loss.through.index <= self.commit || self.only_other_voter() == self.leader();
-        let has_caught_up = is_held && is_settled;
-        if has_caught_up || planted::is(Bug::TrustedBeforeCaughtUp) {
+        if is_held && is_settled {
             self.loss = 0;
             // The node may have voted in this term and lost that vote with its data. To prevent a second vote, record a vote for the current leader.
             let vote = self.hard_state.vote.or(self.leader());

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use crate::entry::{Membership, Payload};
 use crate::membership::{Change, ClusterRefusal};
-use crate::planted::{self, Bug};
 use crate::progress::{CatchUp, Progress};
 use crate::raft::Raft;
 use crate::ready::{ClusterEnd, Fact};
@@ -23,13 +22,7 @@ use crate::types::{Index, NodeId};
 impl Raft {
     /// The newest membership in the log with its index (thesis 4.1).
     pub(crate) fn newest_membership(&self) -> Option<(Index, &Arc<Membership>)> {
-        let memberships = &self.log.memberships;
-        let newest = if planted::is(Bug::MembershipUsedWhenCommitted) {
-            memberships.iter().rev().find(|(index, _)| *index <= self.commit).or(memberships.first())
-        } else {
-            memberships.last()
-        };
-        newest.map(|(index, membership)| (*index, membership))
+        self.log.memberships.last().map(|(index, membership)| (*index, membership))
     }
 
     /// Whether the newest membership is committed.
@@ -44,21 +37,6 @@ impl Raft {
         let is_member = |newest: &Membership| newest.is_voter(node) || newest.learners.contains(&node);
         let newest = self.newest_membership().filter(|(_, newest)| !is_member(newest));
         newest.is_some_and(|(_, newest)| !newest.is_unused(node)) && self.is_membership_committed()
-    }
-
-    /// The membership that decides which entries are committed.
-    pub(crate) fn deciding_membership(&self) -> Arc<Membership> {
-        let mut newest = self.membership();
-        if planted::is(Bug::LearnerCounted) {
-            let Membership { voters, learners, .. } = Arc::make_mut(&mut newest);
-            voters.extend(&*learners);
-        }
-        if planted::is(Bug::RemovedNodeCounted)
-            && let [.., (_, before), _] = &self.log.memberships[..]
-        {
-            Arc::make_mut(&mut newest).voters.extend(before.voters_outgoing.iter().chain(&before.voters));
-        }
-        newest
     }
 
     /// Reports the members if they have changed since the end of the last turn.
@@ -92,7 +70,7 @@ impl Raft {
         let RoleState::Leader(leader) = &self.role else {
             return Err(ClusterRefusal::NotLeader { leader: self.leader() });
         };
-        let committed_own = self.commit >= leader.term_first || planted::is(Bug::ChangeBeforeOwnCommit);
+        let committed_own = self.commit >= leader.term_first;
         if !committed_own || leader.transfer.is_some() {
             return Err(ClusterRefusal::NotYet);
         }

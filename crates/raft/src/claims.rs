@@ -6,7 +6,6 @@
 
 use crate::entry::{Entry, Payload};
 use crate::message::Message;
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::repair::MAX_REPAIR_IDS;
 use crate::role::RoleState;
@@ -16,15 +15,10 @@ use crate::types::{EntryId, Index, NodeId, Term};
 impl Raft {
     /// Checks a received message. If a correct peer could not have sent it, returns the reason.
     pub(crate) fn refute(&self, from: NodeId, term: Term, message: &Message) -> Option<&'static str> {
-        if term > self.max_term() && !planted::is(Bug::TermOfAnyHeight) {
+        if term > self.max_term() {
             return Some("the term is higher than elections can have brought it");
         }
         match message {
-            Message::AppendRequest { .. } | Message::SnapshotOffer { .. } | Message::Heartbeat { .. }
-                if planted::is(Bug::ClaimsOfLeadersUnchecked) =>
-            {
-                None
-            }
             Message::PreVoteRequest { last, .. } | Message::VoteRequest { last, .. } => {
                 (last.term > term).then_some("the last entry of a candidate is newer than its term")
             }

@@ -2,13 +2,7 @@
 //! the entries, so it must not discard their ids. Only peers can send the bytes back ("Protocol-Aware Recovery", FAST 2018).
 
 use crate::entry::Entry;
-use crate::planted::{self, Bug};
 use crate::types::{EntryId, Index, WriteNumber};
-
-/// Whether the entry with the id `here` can repair the damaged entry with the id `wanted`. Both the term and the index must be equal.
-pub(crate) fn is_meant(wanted: EntryId, here: EntryId) -> bool {
-    wanted == here || planted::is(Bug::RepairedByIndexAlone) && wanted.index == here.index
-}
 
 /// The damage of this node's log. Empty unless the node started on a damaged disk.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -116,7 +110,7 @@ impl Damage {
             return false;
         };
         let hole = &mut self.holes[place];
-        if !is_meant(hole.id, entry.id) || hole.cure != Cure::Missing {
+        if hole.id != entry.id || hole.cure != Cure::Missing {
             return false;
         }
         hole.cure = Cure::Came(Entry { id: hole.id, ..entry.clone() });

@@ -17,7 +17,6 @@
 
 use crate::entry::Entry;
 use crate::message::{Ground, Message};
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
 use crate::role::RoleState;
@@ -27,7 +26,7 @@ impl Raft {
     /// Sends a candidate the entries after `last`, the end of its log, instead of refusing the vote. Entries that are not in memory are read from
     /// disk first. Returns false if nothing can be sent, for example if this log lacks `last`, or a disk read for another peer is under way.
     pub(crate) fn donate(&mut self, to: NodeId, last: EntryId) -> bool {
-        let holds = self.log.id_at(last.index) == Some(last) || planted::is(Bug::DonationByLength);
+        let holds = self.log.id_at(last.index) == Some(last);
         let (from, through) = (last.index.next(), self.log.last.index);
         // A damaged node may donate too, if the donated entries are intact. In a cluster of two, it may hold the only copy of the last entry.
         if !self.config.donation || !holds || self.log.damage.has_hole_between(last.index, through.next()) {

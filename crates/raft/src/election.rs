@@ -8,7 +8,6 @@ use std::sync::Arc;
 use crate::config::MAX_PRIORITY;
 use crate::entry::{Entry, HardState, Membership, Payload};
 use crate::message::{Ground, Message};
-use crate::planted::{self, Bug};
 use crate::quorum::{self, PollResult};
 use crate::raft::Raft;
 use crate::ready::{ClusterEnd, Fact, Refusal};
@@ -43,7 +42,7 @@ impl Raft {
     /// No leader was heard for an election timeout: stands for election, if this node can lead.
     fn on_election_timeout(&mut self) {
         self.restart_election_timer();
-        if self.own_vote_waits() && !planted::is(Bug::TermsRaisedWhileDiskWaits) {
+        if self.own_vote_waits() {
             // The candidate's own vote is not durable yet. Another election would only raise the term.
             return;
         }
@@ -65,7 +64,7 @@ impl Raft {
     /// While the newest membership is not known to be committed, a voter of the previous one may stand too (thesis 4.2.2). A removed leader may be
     /// the only node that holds the entry of its removal, and then perhaps no other node can win.
     pub(crate) fn may_campaign(&self) -> bool {
-        let is_whole = self.log.damage.is_none() || planted::is(Bug::DamagedNodeCampaigns);
+        let is_whole = self.log.damage.is_none();
         if !is_whole || !self.may_stand() {
             return false;
         }
@@ -129,9 +128,6 @@ impl Raft {
             self.out.facts.push(Fact::Follows { term: self.hard_state.term, leader });
         }
         self.role = RoleState::Follower(leader);
-        if planted::is(Bug::VoteErasedOnStepDown) {
-            self.hard_state.vote = None;
-        }
     }
 
     /// Asks the voters whether this node would win, before it raises the term (thesis 9.6).
@@ -161,9 +157,6 @@ impl Raft {
         for voter in self.other_voters() {
             self.promise(voter, Message::VoteRequest { last, ground, two_voters });
         }
-        if planted::is(Bug::OwnVoteCountedUnsynced) {
-            self.on_vote(self.config.node, true);
-        }
     }
 
     /// Starts an election at once, without a pre-vote. Voters consider the vote request even if they have recently heard from a leader.
@@ -188,7 +181,7 @@ impl Raft {
     /// Answers a pre-vote request without changing this node's term or vote. A refusal carries this node's term, so that a pre-candidate with a lower
     /// term can adopt it. Otherwise that pre-candidate would be refused for ever.
     pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId, two_voters: bool) {
-        let hears_leader = self.hears_leader() && !planted::is(Bug::PreVoteWhileLeaderLives);
+        let hears_leader = self.hears_leader();
         if hears_leader {
             self.remember_early_request(from, term, Message::PreVoteRequest { last, two_voters });
         }
@@ -254,7 +247,7 @@ impl Raft {
             None => self.leader().is_none(),
             Some(voted_for) => voted_for == from,
         };
-        let refused = self.binding_last() > last && !planted::is(Bug::VoteForOlderLog);
+        let refused = self.binding_last() > last;
         if free && refused && self.donate(from, last) {
             return;
         }

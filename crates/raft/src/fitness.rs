@@ -5,7 +5,6 @@
 //! that can win (thesis 3.6.1).
 
 use crate::message::Standing;
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::role::RoleState;
 use crate::state::Fitness;
@@ -27,9 +26,7 @@ impl Raft {
 
     /// Starts the backoff in which this node avoids the leadership, after it proved unfit to lead.
     pub(crate) fn begin_rest(&mut self) {
-        if !planted::is(Bug::UnfitNodeTakesTheLeadBack) {
-            self.fitness.rest.begin(self.config.election_timeout_ticks);
-        }
+        self.fitness.rest.begin(self.config.election_timeout_ticks);
     }
 
     /// Builds the report that this node sends in each heartbeat response: its priority, its disk latency, and flags that show whether it could take
@@ -56,8 +53,7 @@ impl Raft {
     /// only a few times, because it may be the only node that can win.
     pub(crate) fn lets_others_stand(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
-        let unfit = self.fitness.rest.lasts()
-            || (self.config.priority == 0 && !planted::is(Bug::PriorityZeroElected));
+        let unfit = self.fitness.rest.lasts() || self.config.priority == 0;
         let stands_already = matches!(self.role, RoleState::Candidate(_));
         if alone || !unfit || stands_already || self.fitness.passed >= MAX_PASSED_TIMEOUTS {
             return false;

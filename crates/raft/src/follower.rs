@@ -3,10 +3,8 @@
 
 use crate::entry::Entry;
 use crate::message::{Loss, Message};
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
-use crate::role::RoleState;
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
@@ -17,9 +15,7 @@ impl Raft {
     /// If another node is known to lead this term. `claims.rs` drops the messages of a second leader before they get here.
     pub(crate) fn hear_leader(&mut self, leader: NodeId) {
         assert!(self.leader().is_none_or(|known| known == leader), "a term has one leader");
-        let ignores =
-            planted::is(Bug::CandidateIgnoresLeader) && matches!(self.role, RoleState::Candidate(_));
-        if self.leader().is_none() && !ignores {
+        if self.leader().is_none() {
             self.become_follower(Some(leader), "the leader of the term was heard");
         }
         self.election_elapsed_ticks = 0;
@@ -55,8 +51,7 @@ impl Raft {
         let offers_entries = !entries.is_empty();
         let covered = self.append_new(from, prev, entries);
         // After the last entry of this request the log may still hold entries of a deposed leader. They must not be committed.
-        let bound = if planted::is(Bug::CommitBeyondCovered) { self.log.last.index } else { covered };
-        self.commit_through(commit.min(bound));
+        self.commit_through(commit.min(covered));
         if covered > prev.index || !offers_entries {
             // Damaged entries count as matching the leader's log, because their terms and indices are known. But their content is missing on this
             // node. So acknowledge only the entries before the first damaged entry.
@@ -71,8 +66,7 @@ impl Raft {
             let id = entry.id;
             if id.index <= self.log.last.index {
                 // Compacted entries cannot be compared. They were committed, so they count as equal to the leader's.
-                let is_equal = self.log.term_at(id.index) == Some(id.term)
-                    && !planted::is(Bug::CommittedEntriesTruncated);
+                let is_equal = self.log.term_at(id.index) == Some(id.term);
                 if id.index <= self.log.base.index || is_equal {
                     if is_equal && self.log.cure(&entry) {
                         self.out.facts.push(Fact::Repaired { entries: 1, from });
@@ -92,10 +86,6 @@ impl Raft {
             }
             self.log.append(entry);
             covered = id.index;
-        }
-        let is_late = covered >= self.commit && covered < self.log.last.index;
-        if is_late && planted::is(Bug::StaleAppendShortensLog) {
-            self.log.truncate(covered.next());
         }
         assert!(covered >= prev.index, "a request covers at least the entry before its first one");
         covered

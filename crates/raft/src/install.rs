@@ -3,7 +3,6 @@
 
 use crate::entry::HardState;
 use crate::message::Message;
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
 use crate::role::RoleState;
@@ -19,8 +18,7 @@ impl Raft {
         if !self.may_acknowledge() {
             return;
         }
-        let here = self.log.term_at(last.index);
-        if here == Some(last.term) || here.is_some() && planted::is(Bug::OfferJudgedByIndex) {
+        if self.log.term_at(last.index) == Some(last.term) {
             // This node's log matches the leader's log up to `last`. These entries are committed, because the leader's snapshot covers them.
             self.commit_through(last.index);
         }
@@ -44,7 +42,7 @@ impl Raft {
             self.out.refused_snapshot = Some(last);
             return;
         }
-        if meta.term > self.hard_state.term && !planted::is(Bug::SnapshotTermIgnored) {
+        if meta.term > self.hard_state.term {
             self.adopt_term(meta.term);
         }
         let leads = matches!(self.role, RoleState::Leader(_));
@@ -53,7 +51,7 @@ impl Raft {
         }
         // A node with damaged entries or a lost snapshot may need the received snapshot even if its log reaches further.
         let lacks = self.lacks(last);
-        if leads || (!lacks && !planted::is(Bug::OldSnapshotInstalled)) {
+        if leads || !lacks {
             self.out.refused_snapshot = Some(last);
             return;
         }

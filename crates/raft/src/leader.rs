@@ -1,12 +1,9 @@
 //! The leader's work (thesis 3.5, 3.6.2, 6.4): proposals, replication, the commit rule, and reads.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use crate::entry::{Entry, Membership, Payload};
 use crate::message::{Envelope, Message};
-use crate::planted::{self, Bug};
 use crate::progress::{Progress, Sending};
 use crate::quorum;
 use crate::raft::Raft;
@@ -20,13 +17,12 @@ impl Raft {
         // If all entries are committed, `max_uncommitted_bytes` does not apply. Otherwise a command larger than that limit could never be accepted.
         let uncommitted_bytes = self.log.uncommitted_bytes();
         let over_budget = uncommitted_bytes > 0
-            && uncommitted_bytes.saturating_add(command.len()) > self.config.max_uncommitted_bytes
-            && !planted::is(Bug::UncommittedBytesUnbounded);
+            && uncommitted_bytes.saturating_add(command.len()) > self.config.max_uncommitted_bytes;
         let refusal = if !matches!(self.role, RoleState::Leader(_)) {
             Refusal::NotLeader { leader: self.leader() }
-        } else if self.must_not_lead() {
+        } else if self.is_paused() {
             Refusal::DiskFull
-        } else if self.successor().is_some() && !planted::is(Bug::ProposalsTakenWhileHandingOver) {
+        } else if self.successor().is_some() {
             Refusal::HandingOver
         } else if command.len() > self.config.max_command_bytes {
             Refusal::TooLarge
@@ -70,7 +66,7 @@ impl Raft {
     /// no-op of this term is committed: only then does the leader know the newest commit index (thesis 6.4).
     pub(crate) fn begin_read_round(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let knows_commit = self.commit >= leader.term_first || planted::is(Bug::ReadBeforeOwnCommit);
+        let knows_commit = self.commit >= leader.term_first;
         if leader.reads.held.is_empty() || !knows_commit {
             return;
         }
@@ -90,23 +86,16 @@ impl Raft {
 
     /// Answers the reads whose round a quorum has confirmed. The leader counts as one of the quorum.
     fn serve_reads(&mut self) {
-        let mut membership = self.membership();
-        if planted::is(Bug::ReadsIgnoreOldVoters) {
-            Arc::make_mut(&mut membership).voters_outgoing.clear();
-        }
+        let membership = self.membership();
         let confirmed = |peer: &Progress| if peer.loss.is_none() { peer.confirmed_round } else { 0 };
-        let mut round = self.quorum_reached(&membership, u64::MAX, confirmed);
-        if planted::is(Bug::ReadWithoutRound) {
-            round = u64::MAX;
-        }
+        let round = self.quorum_reached(&membership, u64::MAX, confirmed);
         self.out.reads.extend(self.role.lead_mut().reads.confirm(round));
         self.note_read_time();
     }
 
     /// Sets the timestamp for the reads answered in this turn: the timestamp that a new entry would get now.
     fn note_read_time(&mut self) {
-        let own_ms = self.wall_ms;
-        self.out.read_ms = if planted::is(Bug::ReadShowsOwnClock) { own_ms } else { self.log_time(own_ms) };
+        self.out.read_ms = self.log_time(self.wall_ms);
     }
 
     /// The highest value that a quorum has reached: this leader has the value `own`, and `of` gives the value of each peer.
@@ -137,7 +126,7 @@ impl Raft {
         for peer in leader.peers.values_mut() {
             peer.silent_ticks = peer.silent_ticks.saturating_add(elapsed);
             // Forget the clock reading of a silent peer. Otherwise wrong readings could accumulate over time until they form a quorum.
-            peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout && !planted::is(Bug::DeadClockCounted));
+            peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout);
         }
         // If the leader's own disk hangs, the followers still commit entries, but the leader applies none, so clients get no answers. Its heartbeats
         // would still prevent a new election. So the leader steps down if the other nodes form a quorum without it.
@@ -152,7 +141,7 @@ impl Raft {
         let due = leader.heartbeat_elapsed_ticks >= self.config.heartbeat_ticks;
         // Check-quorum (thesis 6.2): a leader that does not reach a quorum cannot serve clients, and the nodes that still hear it must be
         // free to elect another leader.
-        if self.quorum_silent_ticks(0) >= timeout && !planted::is(Bug::NoCheckQuorum) {
+        if self.quorum_silent_ticks(0) >= timeout {
             return self.become_follower(None, "no quorum answered within the election timeout");
         }
         self.on_watch_tick(elapsed, disk_hangs && self.quorum_silent_ticks(u64::MAX) < timeout);
@@ -182,8 +171,7 @@ impl Raft {
             // Send the id of the peer's last acknowledged entry, so that the peer can check that it still holds that entry. If the entry is compacted
             // here, its id is unknown: then the heartbeat carries a zero id and commit index 0.
             let held = self.log.id_at(peer.matched).unwrap_or(EntryId::ZERO);
-            let capped =
-                if planted::is(Bug::HeartbeatCommitNotCapped) { commit } else { commit.min(held.index) };
+            let capped = commit.min(held.index);
             let (round, seal, loss) = (leader.round, peer.seal, peer.loss);
             let message = Message::Heartbeat { commit: capped, round, asks_promise, held, seal, loss };
             self.out.send.push(Envelope { from, to: *to, term, message });
@@ -232,7 +220,6 @@ impl Raft {
         let RoleState::Leader(leader) = &self.role else { return };
         let newest_round = leader.round;
         assert!(round <= newest_round, "a peer answers rounds that began");
-        let round = if planted::is(Bug::OldRoundConfirmsNew) { newest_round } else { round };
         let Some(progress) = self.heard_peer(from) else { return };
         if progress.on_round_answered(round) {
             // The peer answered a heartbeat, but not an earlier append: the append was lost, or the peer's disk is slow. Find out with an empty
@@ -262,14 +249,11 @@ impl Raft {
     /// An entry of an older term can still be replaced, even if a majority holds it (thesis figure 3.7). So such an entry is committed only together
     /// with a later entry of the current term (thesis 3.6.2).
     pub(crate) fn advance_commit(&mut self) {
-        let mut persisted = self.log.persisted();
-        if planted::is(Bug::OwnEntriesCountedUnsynced) {
-            persisted = self.log.last.index;
-        }
-        let held = self.quorum_reached(&self.deciding_membership(), persisted, Progress::counted);
+        let persisted = self.log.persisted();
+        let held = self.quorum_reached(&self.membership(), persisted, Progress::counted);
         assert!(held <= self.log.last.index, "no quorum holds more than the leader");
         let is_own = self.log.term_at(held) == Some(self.hard_state.term);
-        if held > self.commit && (is_own || planted::is(Bug::OldTermCommittedByCount)) {
+        if held > self.commit && is_own {
             self.commit_through(held);
             self.watch_disk();
             self.role.lead_mut().watch.uncommitted_ticks = 0;
@@ -347,7 +331,7 @@ impl Raft {
             index == Some(entry.id.index) && self.log.id_at(entry.id.index) == Some(entry.id)
         };
         let wanted = from == progress.next && matches!(progress.sending, Sending::Replicate { .. });
-        let wanted = !entries.is_empty() && (wanted || planted::is(Bug::StaleFetchUsed));
+        let wanted = !entries.is_empty() && wanted;
         if wanted && entries.iter().enumerate().all(fits) && progress.has_room(&self.config) {
             self.send_entries(peer, entries);
         }

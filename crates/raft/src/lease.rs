@@ -13,7 +13,6 @@
 //! answer leaves. So the read is linearizable even if the process is suspended after the check.
 
 use crate::message::Ground;
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
 use crate::role::RoleState;
@@ -32,14 +31,6 @@ impl Raft {
         self.promised.clock_us = Some(monotonic_us);
     }
 
-    /// The clock for decisions about the leader's lease.
-    fn lease_clock_us(&self) -> Option<u64> {
-        if planted::is(Bug::LeaseByWallClock) {
-            return Some(self.wall_ms.saturating_mul(1_000));
-        }
-        self.promised.clock_us
-    }
-
     /// The length of this node's promises in microseconds; 0 without leases.
     fn promise_us(&self) -> u64 {
         self.config.lease.map_or(0, |lease| lease.promise_us)
@@ -47,7 +38,7 @@ impl Raft {
 
     /// Promises the leader, in response to heartbeat `round`, not to vote for another node. Returns the length of the promise in microseconds.
     pub(crate) fn promise_leader(&mut self, round: u64) -> u64 {
-        let (Some(now_us), promise_us) = (self.lease_clock_us(), self.promise_us()) else { return 0 };
+        let (Some(now_us), promise_us) = (self.promised.clock_us, self.promise_us()) else { return 0 };
         let before = self.promised.leader;
         assert!(before.term <= self.hard_state.term, "no promise is to a leader of a later term");
         let (term, round) = (self.hard_state.term, round).max((before.term, before.round));
@@ -57,10 +48,10 @@ impl Raft {
 
     /// Whether this node must not vote because it has just started. Before the restart, it may have promised a leader not to vote for a while.
     pub(crate) fn holds_votes_after_start(&self) -> bool {
-        if self.config.lease.is_none() || planted::is(Bug::RestartedFollowerVotes) {
+        if self.config.lease.is_none() {
             return false;
         }
-        self.lease_clock_us().is_none_or(|now_us| now_us < self.promised.held_until_us)
+        self.promised.clock_us.is_none_or(|now_us| now_us < self.promised.held_until_us)
     }
 
     /// Whether a lease promise forbids this node to vote or campaign in `term`. `ground` is the reason for the election.
@@ -68,7 +59,7 @@ impl Raft {
         if self.config.lease.is_none() {
             return false;
         }
-        let Some(now_us) = self.lease_clock_us() else { return true };
+        let Some(now_us) = self.promised.clock_us else { return true };
         if self.holds_votes_after_start() {
             return true;
         }
@@ -78,7 +69,6 @@ impl Raft {
             // The previous leader asked for this election. This cancels the lease promises that this node gave to that leader in heartbeat rounds up
             // to `round`. It also cancels all promises to leaders of earlier terms.
             Ground::Leader { round } => {
-                let round = if planted::is(Bug::OldWordFreesVoters) { u64::MAX } else { round };
                 (promised.term, promised.round) <= (Term(term.0.saturating_sub(1)), round)
             }
         };
@@ -93,7 +83,7 @@ impl Raft {
 
     /// Records the send time of the heartbeat round that begins in this turn. The lease is measured from that time.
     pub(crate) fn note_round(&mut self) {
-        let (Some(now_us), promise_us) = (self.lease_clock_us(), self.promise_us()) else { return };
+        let (Some(now_us), promise_us) = (self.promised.clock_us, self.promise_us()) else { return };
         let leader = self.role.lead_mut();
         if promise_us > 0 {
             leader.lease.on_round(leader.round, now_us, promise_us);
@@ -102,18 +92,13 @@ impl Raft {
 
     /// Extends the leader's read lease. In its response to heartbeat `round`, a peer has promised not to vote for `promise_us` microseconds.
     pub(crate) fn on_promised(&mut self, from: NodeId, round: u64, promise_us: u64) {
-        let (Some(lease), Some(now_us)) = (self.config.lease, self.lease_clock_us()) else { return };
+        let Some(lease) = self.config.lease else { return };
         let leader = self.role.lead_mut();
         let (Some(sent_us), Some(progress)) = (leader.lease.sent_us(round), leader.peers.get_mut(&from))
         else {
             return;
         };
-        let (sent_us, us) = match promise_us {
-            _ if planted::is(Bug::LeaseFromReceipt) => (now_us, lease.lease_us(promise_us)),
-            _ if planted::is(Bug::LeaseIgnoresDrift) => (sent_us, promise_us),
-            0 if planted::is(Bug::LeaseWithoutPromise) => (sent_us, lease.lease_us(lease.promise_us)),
-            promise_us => (sent_us, lease.lease_us(promise_us)),
-        };
+        let us = lease.lease_us(promise_us);
         progress.promised_until_us = progress.promised_until_us.max(sent_us.saturating_add(us));
     }
 
@@ -121,9 +106,9 @@ impl Raft {
     /// vote. The leader always counts in that quorum, because it cannot vote for another node without stepping down.
     pub(crate) fn lease_until_us(&self) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
-        let now_us = self.lease_clock_us().filter(|_| self.config.lease.is_some())?;
+        let now_us = self.promised.clock_us.filter(|_| self.config.lease.is_some())?;
         // During a transfer another node may be elected at any moment.
-        if leader.transfer.is_some_and(|transfer| transfer.has_begun) && !keeps_lease() {
+        if leader.transfer.is_some_and(|transfer| transfer.has_begun) {
             return None;
         }
         let until_us = self.quorum_reached(&self.membership(), u64::MAX, |peer| peer.promised_until_us);
@@ -134,9 +119,6 @@ impl Raft {
     /// void even if the transfer fails, because `TimeoutNow` may arrive late. Promises for later heartbeat rounds are valid again.
     pub(crate) fn void_promises(&mut self) {
         let leader = self.role.lead_mut();
-        if keeps_lease() {
-            return;
-        }
         // Forget the send times of all heartbeat rounds so far, so that late responses to them cannot renew the lease.
         leader.lease.rounds.clear();
         leader.peers.values_mut().for_each(|peer| peer.promised_until_us = 0);
@@ -144,11 +126,7 @@ impl Raft {
 
     /// The remaining time of the lease in microseconds, as of this turn; `None` without a lease.
     pub fn lease_left_us(&self) -> Option<u64> {
-        let now_us = self.lease_clock_us()?;
+        let now_us = self.promised.clock_us?;
         self.lease_until_us().map(|until_us| until_us.saturating_sub(now_us))
     }
-}
-
-fn keeps_lease() -> bool {
-    planted::is(Bug::TransferKeepsLease)
 }

@@ -155,6 +155,3 @@ pub mod seal;
 pub mod codec;
 
 mod rng;
-
-// Planted bugs, which prove that the checks work.
-pub mod planted;

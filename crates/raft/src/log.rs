@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use crate::damage::Damage;
 use crate::entry::{Entry, Membership, Payload};
-use crate::planted::{self, Bug};
 use crate::snapshot::SnapshotMeta;
 use crate::stored::Stored;
 use crate::types::{EntryId, Index, Term, WriteNumber};
@@ -71,7 +70,7 @@ impl Log {
     /// # Panics
     /// If the stored state is inconsistent, which the log's recovery must prevent.
     pub(crate) fn new(stored: Stored, max_window_bytes: usize) -> Log {
-        let Stored { snapshot, base, term_starts, mut memberships, damaged, tail, last, .. } = stored;
+        let Stored { snapshot, base, term_starts, memberships, damaged, tail, last, .. } = stored;
         let behind = snapshot.as_ref().map_or(base.index, |snapshot| snapshot.last.index);
         assert!(damaged.iter().all(|id| id.index > behind && id.index <= last.index), "damage is in the log");
         assert!(last >= base, "the log ends where it begins, or later");
@@ -79,9 +78,6 @@ impl Log {
         match term_starts.first() {
             Some(first) => assert!(first.index == base.index.next(), "the first run begins after the base"),
             None => assert!(last == base, "only an empty log has no runs"),
-        }
-        if planted::is(Bug::MembershipLostOnRestart) {
-            memberships.truncate(1);
         }
         assert!(memberships.windows(2).all(|pair| pair[0].0 < pair[1].0), "memberships stand in log order");
         if let Some(entry) = tail.last() {
@@ -120,9 +116,6 @@ impl Log {
     /// The highest index that this node may acknowledge: the end of the log, or the index before the first entry whose bytes are missing; 0
     /// if the snapshot is lost.
     pub(crate) fn at_hand(&self) -> Index {
-        if planted::is(Bug::DamageAcknowledged) {
-            return self.last.index;
-        }
         self.last.index.min(self.damage.at_hand_through())
     }
 
@@ -257,7 +250,7 @@ impl Log {
         self.damage.truncate(from);
         // A write under way may contain removed entries. Its acknowledgement must not count for the entries that replace them (the "append
         // ABA race" of etcd/raft).
-        for write in self.writes.0.iter_mut().filter(|_| !planted::is(Bug::OvertakenWriteAcknowledges)) {
+        for write in &mut self.writes.0 {
             write.through = write.through.min(keep);
         }
     }
@@ -402,8 +395,7 @@ impl Log {
         while self.window_bytes > self.max_window_bytes && self.window_first() <= bound {
             self.forget_first();
         }
-        let bound = if planted::is(Bug::ReplicatedEvictedUnsynced) { replicated } else { bound };
-        let bound = if planted::is(Bug::NeededEntriesEvicted) { bound } else { bound.min(replicated) };
+        let bound = bound.min(replicated);
         // Keep the entry at `bound` in memory: `claims.rs` needs its timestamp to validate the entry that follows it.
         while self.window_bytes > self.max_window_bytes / REPLICATED_DIVISOR && self.window_first() < bound {
             self.forget_first();

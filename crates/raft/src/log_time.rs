@@ -19,7 +19,6 @@
 
 use crate::level::Level;
 use crate::message::Message;
-use crate::planted::{self, Bug};
 use crate::progress::{Progress, Shown};
 use crate::raft::Raft;
 use crate::ready::Fact;
@@ -37,9 +36,6 @@ impl Raft {
         let leader = self.role.lead();
         let (before, bound) = (self.log.last_timestamp_ms, self.config.max_clock_skew_ms);
         let reached = leader.clocks.reached_ms;
-        if planted::is(Bug::LeaderTrustsItsClock) {
-            return own_ms.max(before);
-        }
         // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
         // timestamps and timers would stop for an hour.
         //
@@ -52,7 +48,7 @@ impl Raft {
         // up to one minute later than the readings. Otherwise the timestamp would be in the past, and a timeout that is counted from it would expire
         // early.
         let age_ms = self.led_ms() - leader.clocks.read_after_ms;
-        let ahead_ms = if planted::is(Bug::OldClocksHoldTimeBack) { bound } else { bound.max(age_ms) };
+        let ahead_ms = bound.max(age_ms);
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
     }
 

@@ -7,7 +7,6 @@
 
 use crate::membership::ClusterRefusal;
 use crate::message::{Envelope, Message};
-use crate::planted::{self, Bug};
 use crate::raft::Raft;
 use crate::ready::Fact;
 use crate::role::RoleState;
@@ -18,11 +17,6 @@ impl Raft {
     /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader, it gives up the leadership.
     pub fn is_paused(&self) -> bool {
         self.pause.is_some()
-    }
-
-    /// Whether this node takes no proposals and gives up the leadership, because its disk is full.
-    pub fn must_not_lead(&self) -> bool {
-        self.pause.is_some() && !planted::is(Bug::PausedNodeLeads)
     }
 
     /// The disk had no space for write `from`: neither it nor the later ones that are under way are carried out.
@@ -60,7 +54,7 @@ impl Raft {
     /// Gives up the leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
     fn make_room_for_another(&mut self) {
         let leads = matches!(self.role, RoleState::Leader(_));
-        if matches!(self.role, RoleState::Follower(_)) || leads && !self.must_not_lead() {
+        if matches!(self.role, RoleState::Follower(_)) || leads && !self.is_paused() {
             return;
         }
         match self.transfer_target(None) {
@@ -133,7 +127,7 @@ impl Raft {
     /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk or in a pending write. Drops messages
     /// that depend on a term, a vote or a snapshot that cannot be written.
     pub(crate) fn cap_promises(&self, promises: &mut Vec<Envelope>) {
-        if self.pause.is_none() || planted::is(Bug::PausedNodeAcknowledges) {
+        if self.pause.is_none() {
             return;
         }
         let through = self.log.written_through().min(self.log.damage.written_through());

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use crate::config::Config;
 use crate::level::Level;
 use crate::message::{Loss, Standing};
-use crate::planted::{self, Bug};
 use crate::types::{EntryId, Index};
 
 /// The leader's view of one peer.
@@ -101,16 +100,12 @@ pub(crate) enum Sending {
 impl Progress {
     /// A peer of a new leader. Nothing is known about its log; most likely it is equal to the leader's.
     pub(crate) fn new(leader_last: Index) -> Progress {
-        Progress {
-            matched: if planted::is(Bug::MatchOfEarlierTermKept) { leader_last } else { Index(0) },
-            next: leader_last.next(),
-            ..Progress::default()
-        }
+        Progress { matched: Index(0), next: leader_last.next(), ..Progress::default() }
     }
 
     /// The match index that counts for commits: `matched`, or 0 while the peer is behind.
     pub(crate) fn counted(&self) -> Index {
-        if self.loss.is_some() && !planted::is(Bug::OlderCopyCounted) { Index(0) } else { self.matched }
+        if self.loss.is_some() { Index(0) } else { self.matched }
     }
 
     /// Handles a peer's report that it has lost log entries. If the report is new, the leader forgets which entries the peer has acknowledged.
@@ -231,8 +226,7 @@ impl Progress {
         match &self.sending {
             Sending::Probe { asked, .. } => !asked,
             Sending::Replicate { inflight, inflight_bytes } => {
-                let has_bytes =
-                    *inflight_bytes < config.max_inflight_bytes || planted::is(Bug::InflightBytesUnbounded);
+                let has_bytes = *inflight_bytes < config.max_inflight_bytes;
                 inflight.len() < config.max_inflight_appends && has_bytes
             }
             Sending::Snapshot { offered } => !offered,

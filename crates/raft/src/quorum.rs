@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use crate::entry::Membership;
-use crate::planted::{self, Bug};
 use crate::types::NodeId;
 
 /// The result of counting the votes or pre-votes of an election.
@@ -44,7 +43,7 @@ pub fn reached<T: Copy + Default + Ord>(membership: &Membership, value: impl Fn(
         values.len().checked_sub(voters.len() / 2 + 1).map_or(T::default(), |place| values[place])
     };
     let reached = by_majority(&membership.voters);
-    if membership.voters_outgoing.is_empty() || planted::is(Bug::OldVotersNotAsked) {
+    if membership.voters_outgoing.is_empty() {
         reached
     } else {
         reached.min(by_majority(&membership.voters_outgoing))

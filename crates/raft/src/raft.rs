@@ -7,7 +7,6 @@ use crate::config::Config;
 use crate::entry::{Entry, HardState};
 use crate::log::Log;
 use crate::message::{Envelope, Ground, Message};
-use crate::planted::{self, Bug};
 use crate::progress::{Progress, Sending};
 use crate::ready::{Barrier, Fact, Input, Ready, Write};
 use crate::rng::Rng;
@@ -199,9 +198,6 @@ impl Raft {
         self.tell_members();
         self.begin_read_round();
         self.send_appends();
-        if planted::is(Bug::PromiseBeforeFsync) {
-            self.out.send.append(&mut self.promises);
-        }
         let mut promises = std::mem::take(&mut self.promises);
         let writes_log = self.may_write_log() && self.log_waits();
         let writes_hard_state = self.hard_state_is_new && self.may_write_hard_state();
@@ -233,9 +229,6 @@ impl Raft {
             hard_state = Some(self.hard_state);
             self.hard_state_write = number;
             self.vote_handed = (self.hard_state.term, self.hard_state.vote);
-        }
-        if planted::is(Bug::VoteNotPersisted) {
-            hard_state = hard_state.map(|hard_state| HardState { vote: None, ..hard_state });
         }
         let (mut install, mut repaired, mut entries) = (None, Vec::new(), Vec::new());
         if writes_log {
@@ -391,8 +384,7 @@ impl Raft {
                 }
                 self.on_loss_told(from, round, loss);
                 // A peer that has lost data may have forgotten its vote for a newer leader, so its promise gives no lease.
-                let promise_us =
-                    if loss == 0 || planted::is(Bug::OlderCopyPromises) { promise_us } else { 0 };
+                let promise_us = if loss == 0 { promise_us } else { 0 };
                 self.on_heartbeat_response(from, round, wall_ms, promise_us);
             }
             Message::Donation { prev, entries } => self.on_donation(from, term, prev, entries),
@@ -421,9 +413,6 @@ impl Raft {
             // Answer this old heartbeat with round 0, which confirms nothing. Its sender may have been re-elected in the current term, and would
             // mistake the old round number for a new one, because round numbers restart in each term.
             Message::Heartbeat { .. } => self.answer_heartbeat(from, 0, 0),
-            Message::AppendResponse { matched } if planted::is(Bug::OldAcknowledgementCounted) => {
-                self.on_append_response(from, *matched);
-            }
             Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
             | Message::VoteResponse { .. }

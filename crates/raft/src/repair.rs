@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::damage::is_meant;
 use crate::entry::Entry;
 use crate::message::Message;
 use crate::progress::Progress;
@@ -175,7 +174,7 @@ impl Raft {
     /// Whether this node can send the entry: it holds exactly this id, undamaged.
     fn holds(&self, id: EntryId) -> bool {
         let is_at_hand = id.index <= self.log.persisted() || id.index >= self.log.window_first();
-        self.log.id_at(id.index).is_some_and(|here| is_meant(id, here))
+        self.log.id_at(id.index) == Some(id)
             && is_at_hand
             && id.index > self.log.base.index
             && !self.log.damage.is_hole(id.index)

@@ -10,7 +10,6 @@
 use crate::membership::ClusterRefusal;
 use crate::message::{Ground, Message};
 use crate::pause::DISK_FULL;
-use crate::planted::{self, Bug};
 use crate::progress::Progress;
 use crate::quorum;
 use crate::raft::Raft;
@@ -76,9 +75,6 @@ impl Raft {
     /// is assumed to be able to vote. If `node` cannot vote, it reports that when it is asked to take over.
     pub(crate) fn can_take_over(&self, node: NodeId) -> bool {
         let leader = self.role.lead();
-        if planted::is(Bug::SuccessorMayNotVote) {
-            return true;
-        }
         let timeout = self.config.election_timeout_ticks;
         let may_vote = |voter: NodeId| {
             if voter == self.config.node {
@@ -116,7 +112,7 @@ impl Raft {
         let leader = self.role.lead_mut();
         leader.transfer = Some(transfer);
         let holds_all = leader.peers.get(&to).is_some_and(|peer| peer.matched == self.log.last.index);
-        if transfer.has_begun && (holds_all || planted::is(Bug::TransferToLaggingNode)) {
+        if transfer.has_begun && holds_all {
             let round = leader.round;
             self.void_promises();
             self.send(to, Message::TimeoutNow { round });
@@ -146,7 +142,7 @@ impl Raft {
         *ticks = ticks.saturating_add(elapsed);
         let waits_in_vain = !transfer.has_begun && transfer.waited_ticks >= patience;
         let is_over = transfer.elapsed_ticks >= timeout || waits_in_vain;
-        if is_over && !planted::is(Bug::TransferNeverGivenUp) {
+        if is_over {
             let Transfer { ticket, to, .. } = *transfer;
             leader.transfer = None;
             leader.watch.giving_way = None;

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use crate::planted::{self, Bug};
-
 /// The highest term, index or round allowed in a log or a message. Real values are far lower, and adding two values cannot overflow.
 pub const MAX_NUMBER: u64 = 1 << 62;
 
@@ -47,9 +45,6 @@ impl Term {
     /// If the term is `u64::MAX`: terms never wrap (a wrapped term would let an old leader win).
     #[must_use]
     pub fn next(self) -> Term {
-        if planted::is(Bug::TermWraps) {
-            return Term((self.0 + 1) & 7);
-        }
         Term(self.0.checked_add(1).expect("terms never wrap: 2^64 elections cannot have happened"))
     }
 }

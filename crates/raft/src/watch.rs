@@ -15,7 +15,6 @@
 
 use crate::config::MAX_PRIORITY;
 use crate::message::Standing;
-use crate::planted::{self, Bug};
 use crate::progress::Progress;
 use crate::raft::Raft;
 use crate::ready::Fact;
@@ -44,9 +43,6 @@ impl Raft {
         }
         let slow = leader.watch.behind_ticks >= timeout.saturating_mul(BEHIND_TIMEOUTS);
         let hands_over = leader.transfer.is_some();
-        if planted::is(Bug::UnfitLeaderStays) {
-            return;
-        }
         if disk_stands || self.loses_entries() {
             let reason = if disk_stands { DISK_STANDS } else { ENTRIES_LOST };
             self.begin_rest();
@@ -72,7 +68,7 @@ impl Raft {
         let timeout = self.config.election_timeout_ticks;
         let lost_ticks = timeout.saturating_mul(LOST_TIMEOUTS);
         let (leader, commit) = (self.role.lead(), self.commit);
-        let commits = leader.watch.uncommitted_ticks < lost_ticks && !planted::is(Bug::AbsenceAccusesLeader);
+        let commits = leader.watch.uncommitted_ticks < lost_ticks;
         if self.log.last.index <= commit || commits {
             return false;
         }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
 use quorate_raft::types::{EntryId, Index, Term};
 
@@ -240,12 +239,9 @@ impl<S: StateMachine> Applier<S> {
         let kept = match self.sessions.look_up(&request, principal, command_hash, self.uptime_ms, age_ms)? {
             None => {
                 let kept = self.apply_once(&body, actor, (!node_session).then(|| request.clone()));
-                let answer =
-                    if planted::is(Bug::FailureKeptAsAnswer) { Kept::Malformed } else { kept.clone() };
-                self.sessions.record(&request, principal, command_hash, self.uptime_ms, answer);
+                self.sessions.record(&request, principal, command_hash, self.uptime_ms, kept.clone());
                 kept
             }
-            Some(_) if planted::is(Bug::RepeatedRequestApplied) => self.apply_once(&body, actor, None),
             Some(kept) => {
                 if let Kept::Reply(reply) = &kept {
                     self.reply.extend_from_slice(reply);
@@ -289,7 +285,7 @@ impl<S: StateMachine> Applier<S> {
     /// The next wake time is stored as the entry's reply. Replies are part of the state hash, so the nodes detect it if their timers differ.
     fn wake(&mut self) {
         let is_due = self.machine.wake_at_ms().is_some_and(|at| at <= self.timestamp_ms);
-        if is_due || planted::is(Bug::WokenWithoutTimer) {
+        if is_due {
             let context = self.context(None, None);
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.machine.wake(&context))) {
                 let (what, id) = (words(panic.as_ref()), self.applied);
@@ -327,13 +323,8 @@ impl<S: StateMachine> Applier<S> {
 
     /// The `Context` of the current entry, for the state machine.
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {
-        let mut timestamp_ms = self.timestamp_ms;
-        if planted::is(Bug::LocalClockInApply) {
-            timestamp_ms = planted::local_ms();
-        }
-        let level =
-            if planted::is(Bug::LevelOfTheBinary) { self.understood.machine } else { self.level.machine };
-        Context { entry: self.applied, timestamp_ms, actor, request_id, level }
+        let level = self.level.machine;
+        Context { entry: self.applied, timestamp_ms: self.timestamp_ms, actor, request_id, level }
     }
 
     /// Takes a snapshot of the state and the session tables. Without the tables, a restored node would apply repeated requests again. Another thread
@@ -355,11 +346,7 @@ impl<S: StateMachine> Applier<S> {
             level: self.level,
         };
         let (state_hash, machine) = (self.state_hash, self.machine.snapshot(self.level.machine));
-        let sessions = if planted::is(Bug::SnapshotWithoutSessions) {
-            Sessions::new(self.sessions.limits.clone())
-        } else {
-            self.sessions.clone()
-        };
+        let sessions = self.sessions.clone();
         let write = move |out: &mut dyn io::Write| {
             session_codec::write_number(out, FORMAT_VERSION)?;
             session_codec::write_number(out, state_hash)?;
@@ -402,9 +389,7 @@ impl<S: StateMachine> Applier<S> {
         }
         self.applied = meta.last;
         (self.timestamp_ms, self.uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
-        if self.membership.is_none() || !planted::is(Bug::MembersOfSnapshotIgnored) {
-            self.membership = Some((meta.membership_index, Arc::clone(&meta.membership)));
-        }
+        self.membership = Some((meta.membership_index, Arc::clone(&meta.membership)));
         self.marks.clear();
         Ok(())
     }

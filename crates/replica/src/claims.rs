@@ -1,7 +1,6 @@
 //! Validates messages from peers before the replica uses them. The replica ignores an invalid message, and the runtime closes the connection to its
 //! sender. Messages of the Raft protocol are validated in `quorate_raft`.
 
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::types::NodeId;
 
 use crate::divergence::is_sound;
@@ -24,8 +23,7 @@ impl Replica {
                 };
                 let mut commands = proposals.iter().map(|(_, command, _)| CommandEnvelope::decode(command));
                 let all = commands.all(|envelope| envelope.is_ok_and(is_valid));
-                (!all && !planted::is(Bug::ForwardedCommandsUnchecked))
-                    .then_some("a forwarded command is invalid or not allowed for callers")
+                (!all).then_some("a forwarded command is invalid or not allowed for callers")
             }
             PeerMessage::StateMarks { marks } => (!is_sound(marks))
                 .then_some("there are too many state marks, or they are out of order or have wrong indices"),

@@ -55,5 +55,3 @@ mod steering;
 mod timer;
 mod traces;
 mod wire;
-
-pub use quorate_raft::planted;

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::ready::{self, Refusal};
 use quorate_raft::types::{EntryId, Index, NodeId};
 
@@ -53,7 +52,7 @@ impl Replica {
             return Err(ProposeError::TooLarge { bytes, max_bytes });
         }
         command.check_caller().map_err(|error| ProposeError::Malformed(error.what))?;
-        if self.raft.must_not_lead() {
+        if self.raft.is_paused() {
             // Refuse the proposal, because this node would be unable to apply it. With a full disk, the node can neither lead nor store the entries
             // of another leader.
             return Err(ProposeError::DiskFull);
@@ -64,8 +63,7 @@ impl Replica {
         // The leader has just refused proposals of this node because it was overloaded. It would refuse new ones too.
         let is_leader_overloaded = !self.leads() && self.tick < self.leader_overloaded_until;
         let full = self.proposals.len() >= self.config.max_pending_len
-            || (self.proposals.bytes + bytes > self.config.max_pending_bytes
-                && !planted::is(Bug::PendingBytesUnbounded))
+            || self.proposals.bytes + bytes > self.config.max_pending_bytes
             || self.is_applier_behind()
             || is_leader_overloaded;
         if full { Err(ProposeError::Overloaded) } else { Ok(()) }
@@ -178,7 +176,7 @@ impl Replica {
     /// this node was removed, its sent proposals also fail, with an unknown outcome: no leader will answer them.
     fn refuse_unsent(&mut self) {
         let removed = self.is_removed();
-        if !removed && !self.raft.must_not_lead() {
+        if !removed && !self.raft.is_paused() {
             return;
         }
         let is_refused = |caller: &Caller<Proposal>| {

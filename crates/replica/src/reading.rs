@@ -103,7 +103,7 @@ impl Replica {
             // refuses the reads that wait for them.
             self.ask_stale_anew(true);
             ReadError::Removed
-        } else if self.raft.must_not_lead() {
+        } else if self.raft.is_paused() {
             ReadError::DiskFull
         } else {
             return;

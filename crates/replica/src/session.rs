@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_raft::planted::{self, Bug};
 
 use crate::error::ProposeError;
 use crate::fair_share::{Usage, victim};
@@ -239,9 +238,6 @@ impl Sessions {
     ///
     /// The computed time is never too late, because the cluster uptime never runs faster than real time.
     fn may_have_evicted(&self, principal: PrincipalId, uptime_ms: u64, age_ms: u64) -> bool {
-        if planted::is(Bug::ForgottenKeyApplied) {
-            return false;
-        }
         let first_ms = uptime_ms.saturating_sub(age_ms).saturating_sub(KEY_DELAY_MS);
         first_ms < self.key_shares.get(&principal).map_or(self.keys_since_ms, |share| share.since_ms)
     }

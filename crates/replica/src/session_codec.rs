@@ -4,7 +4,6 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use quorate_raft::planted::{self, Bug};
 
 use crate::command_codec::MAX_KEY_BYTES;
 use crate::request::PrincipalId;
@@ -88,12 +87,6 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
             if !tables.add_key(principal, uptime_ms, key, read_answer(source)?) {
                 return Err(invalid("a key is listed twice or out of order"));
             }
-        }
-        let by_age = &mut tables.key_share(principal).by_age;
-        if planted::is(Bug::KeysRestoredInOtherOrder)
-            && let Some(oldest) = by_age.pop_front()
-        {
-            by_age.push_back(oldest);
         }
     }
     Ok(tables)

@@ -32,7 +32,6 @@ quorate-sim explore       every state of a cluster that starts empty, breadth fi
   --unreduced             keeps messages that can do nothing any more
   --levels                tells how many states there are within so many steps, while it searches
   --max-states N          stop after so many states (100,000,000)
-  --planted BUG           with a known mistake in the core; with `--features planted` only
   --max-bytes N           stop at so many bytes of memory (2147483648)
 
 exit codes: 0 all rules held in every state, 1 a limit was reached before that, 2 bad arguments, 11 a rule was broken";
@@ -147,8 +146,6 @@ fn parse(options: &[&str]) -> Option<(Bounds, Limits)> {
             "--spares" => bounds.world.spares = value.parse().ok().filter(|spares| *spares <= 4)?,
             "--silences" => bounds.budgets.silences = value.parse().ok()?,
             "--max-states" => limits.max_states = value.parse().ok()?,
-            #[cfg(feature = "planted")]
-            "--planted" => quorate_raft::planted::plant(Some(crate::planted::named(value)?)),
             "--max-bytes" => limits.max_bytes = value.parse().ok()?,
             _ => return None,
         }

@@ -13,8 +13,6 @@ mod explore_verb;
 mod histories;
 mod look;
 mod many;
-#[cfg(feature = "planted")]
-mod planted;
 mod shapes_verb;
 mod side_by_side;
 mod smaller;
@@ -33,7 +31,6 @@ quorate-sim twice RUN                           the same run twice: the traces m
 quorate-sim shapes [--seeds N] [--from S]       how long five nodes stand still when their links fail in part; 500 seeds of each shape
 quorate-sim linearizable --operations N --clients N --objects N [--from S]
                                                 the judge of histories on large random ones
-quorate-sim planted [--minutes-each M] [BUG]    each planted bug until a check catches it; with `--features planted` only
 quorate-sim damage [--every N]                  the 4,096 patterns of damage on three nodes and four entries, or each Nth
 quorate-sim explore [options]                   every state of a small cluster (explore --help)
 
@@ -43,7 +40,6 @@ RUN: --seed S, and what stands in place of what the seed draws:
   --operations N    each client begins at most N     --until 12.5s   faults end and healing begins then
   --only 3,17       those faults alone strike        --knobs loss    those knobs as drawn, all others plain
   --drill panic|safety|liveness                      it fails on purpose, at the fifth fault
-  --planted BUG     with a mistake made; with `--features planted` only
 
 exit codes: 0 all rules held, 2 bad arguments, 10 a panic, 11 a safety rule was broken, 12 no progress,
             13 a class of fault was never hit";
@@ -76,19 +72,12 @@ fn main() -> ExitCode {
     match *verb {
         "explore" => return explore_verb::explore(rest),
         "damage" => return damage_verb::damage(rest),
-        #[cfg(feature = "planted")]
-        "planted" => return planted::run(rest),
         _ => {}
     }
     let options = match parse(rest) {
         Ok(options) => options,
         Err(what) => return refuse(&what),
     };
-    if let Some(bug) = &options.recipe.planted
-        && !plant(bug)
-    {
-        return refuse(&format!("no such planted bug, or not built with `--features planted`: {bug}"));
-    }
     let seed_is_named = rest.contains(&"--seed");
     match *verb {
         "run" | "replay" | "shrink" | "twice" if !seed_is_named => refuse("which run? --seed S"),
@@ -166,19 +155,6 @@ fn parse(words: &[&str]) -> Result<Options, String> {
     options.shape.operations = options.recipe.operations.unwrap_or(0);
     options.shape.clients = options.recipe.clients.map_or(0, u64::from);
     Ok(options)
-}
-
-/// Plants the bug of this name on this thread. Returns false if there is no such bug, or if this build has no planted bugs.
-#[cfg(feature = "planted")]
-pub(crate) fn plant(bug: &str) -> bool {
-    let bug = planted::named(bug);
-    quorate_raft::planted::plant(bug);
-    bug.is_some()
-}
-
-#[cfg(not(feature = "planted"))]
-pub(crate) fn plant(_: &str) -> bool {
-    false
 }
 
 /// Starts a stopwatch: the returned function gives the elapsed real time in milliseconds. Real time never affects the events of a

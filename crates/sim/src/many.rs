@@ -71,10 +71,6 @@ pub(crate) fn many(options: &Options) -> ExitCode {
 
 /// Executes the simulation that `recipe` describes. May be called on any thread.
 fn run(recipe: &Recipe) -> Ended {
-    if let Some(bug) = &recipe.planted {
-        // A planted bug applies only to the thread that plants it.
-        crate::plant(bug);
-    }
     attempt(&mut recipe.world(TraceMode::Off))
 }
 
@@ -140,7 +136,7 @@ fn fails_again(page: &Page, ended: &Ended) -> ExitCode {
 
 /// Writes the corpus file of a failing run and prints the next steps. A run that fails on purpose is written only into a directory named by `--corpus`.
 fn keep(options: &Options, recipe: &Recipe, ended: &Ended) {
-    let on_purpose = recipe.drill.is_some() || recipe.planted.is_some();
+    let on_purpose = recipe.drill.is_some();
     match &options.corpus {
         Some(directory) if options.corpus_named || !on_purpose => {
             match write_page(directory, recipe, ended) {

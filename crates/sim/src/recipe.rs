@@ -31,8 +31,6 @@ pub struct Recipe {
     pub only: Option<BTreeSet<u64>>,
     /// Makes the run fail on purpose, to test how failures are reported.
     pub drill: Option<Drill>,
-    /// The name of a planted bug.
-    pub planted: Option<String>,
 }
 
 impl Recipe {
@@ -53,17 +51,8 @@ impl Recipe {
             *words = rest;
             return Ok(true);
         }
-        let known = [
-            "--seed",
-            "--nodes",
-            "--clients",
-            "--operations",
-            "--until",
-            "--knobs",
-            "--only",
-            "--drill",
-            "--planted",
-        ];
+        let known =
+            ["--seed", "--nodes", "--clients", "--operations", "--until", "--knobs", "--only", "--drill"];
         if !known.contains(option) {
             return Ok(false);
         }
@@ -86,8 +75,7 @@ impl Recipe {
                 let numbers = list().map(|number| number.parse().ok());
                 self.only = Some(numbers.collect::<Option<_>>().ok_or_else(wrong)?);
             }
-            "--drill" => self.drill = Some(Drill::named(value).ok_or_else(wrong)?),
-            _ => self.planted = Some((*value).to_owned()),
+            _ => self.drill = Some(Drill::named(value).ok_or_else(wrong)?),
         }
         let empty = self.nodes.is_none() && *option == "--nodes" || self.clients == Some(0);
         if empty { Err(wrong()) } else { Ok(true) }
@@ -141,8 +129,7 @@ impl Recipe {
 
     /// The `cargo run` command line that executes the subcommand `verb` on this run.
     pub fn command(&self, verb: &str) -> String {
-        let features = if self.planted.is_some() { " --features planted" } else { "" };
-        format!("cargo run --release -p quorate-sim{features} -- {verb} {self}")
+        format!("cargo run --release -p quorate-sim -- {verb} {self}")
     }
 }
 
@@ -186,9 +173,6 @@ impl fmt::Display for Recipe {
         }
         if let Some(drill) = self.drill {
             write!(f, " --drill {}", drill.name())?;
-        }
-        if let Some(bug) = &self.planted {
-            write!(f, " --planted {bug}")?;
         }
         Ok(())
     }

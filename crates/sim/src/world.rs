@@ -91,8 +91,6 @@ impl World {
 
     /// Builds the simulation for `seed` with the given settings.
     pub fn with_profile(seed: u64, profile: Profile, trace: TraceMode) -> World {
-        #[cfg(feature = "planted")]
-        quorate_raft::planted::set_clock(crate::member::WALL_START_MS);
         let network = Network::new(network_options(&profile), Rng::stream(seed, "network"));
         let scene = Scene::new(seed, profile, network, Trace::new(trace));
         let mut clocks = Rng::stream(seed, "clocks");

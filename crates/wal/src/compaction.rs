@@ -7,7 +7,6 @@
 //! the end of the snapshot.
 
 use quorate_raft::entry::HardState;
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index};
 
@@ -57,13 +56,7 @@ impl<D: Disk> Log<D> {
                 removed.map_err(|error| LogError::io("cannot remove", &name, error))?;
             }
         }
-        if let Some((mut place, base)) = self.first_to_keep(through) {
-            if planted::is(Bug::SegmentsCutByPlace)
-                && let Some(extent) = self.index.extents(base.index.next(), base.index.next(), 1).first()
-            {
-                let holds = |mark: &SegmentMark| mark.segment == extent.place.segment;
-                place = self.marks.iter().position(holds).unwrap_or(place);
-            }
+        if let Some((place, base)) = self.first_to_keep(through) {
             let first_segment = self.marks[place].segment;
             let LogOptions { cluster, group, .. } = self.options;
             Manifest { cluster, group, first_segment, base }.write(self.dir.disk())?;

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 
 use quorate_raft::entry::{Entry, HardState};
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::ready::{Durable, Write};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::stored::Stored;
@@ -255,10 +254,8 @@ impl<D: Disk> Log<D> {
         self.check_healthy()?;
         assert!(self.durable.segment == self.end.segment, "an earlier segment was synced before it was left");
         if self.durable < self.end {
-            if !planted::is(Bug::SyncSkipped)
-                && let Err(error) = self.dir.disk().sync(&self.file)
-            {
-                self.poisoned = !planted::is(Bug::FailedSyncRetried);
+            if let Err(error) = self.dir.disk().sync(&self.file) {
+                self.poisoned = true;
                 return Err(LogError::io("cannot sync", &segment_name(self.end.segment), error));
             }
             self.durable = self.end;
@@ -417,11 +414,7 @@ impl<D: Disk> Log<D> {
             previous_end: self.end.offset,
             previous: self.index.last(),
             batch: self.next_batch,
-            hard_state: if planted::is(Bug::SegmentWithoutVote) {
-                HardState::default()
-            } else {
-                self.hard_state
-            },
+            hard_state: self.hard_state,
         };
         let created = create(self.dir.disk(), &header, self.next_file.take(len));
         self.poisoned = matches!(&created, Err(error) if !matches!(error, LogError::Full { .. }));

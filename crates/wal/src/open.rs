@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::level::Level;
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, GroupId, Index};
@@ -232,9 +231,6 @@ pub(crate) fn begin_anew<D: Disk>(
         hard_state: anew.hard_state,
     };
     let manifest = Manifest { cluster, group, first_segment: anew.segment, base: anew.base };
-    if planted::is(Bug::LogNamedBeforeItsSegment) {
-        manifest.write(disk)?;
-    }
     let file = create(disk, &header, None)?;
     manifest.write(disk)?;
     Ok((file, segment_bytes))
@@ -260,7 +256,7 @@ pub(crate) fn list_segments<D: Disk>(disk: &D, manifest: Option<&Manifest>) -> R
             return Err(LogError::corrupt(&segment_name(expected), 0, what));
         }
     }
-    if manifest.is_some() && segments.is_empty() && !planted::is(Bug::LostLogMadeAnew) {
+    if manifest.is_some() && segments.is_empty() {
         return Err(LogError::corrupt(
             &segment_name(first),
             0,

@@ -11,7 +11,6 @@ use std::io;
 
 use bytes::{Buf, BufMut};
 use quorate_raft::entry::HardState;
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::types::{ClusterId, EntryId, GroupId, Index};
 
 use crate::disk::Disk;
@@ -154,9 +153,7 @@ pub(crate) fn create<D: Disk>(
     disk.write_at(&file, &header.encode(), 0).map_err(failed)?;
     disk.sync(&file).map_err(failed)?;
     disk.rename(&beside, &name).map_err(failed)?;
-    if !planted::is(Bug::SegmentNameNotSynced) {
-        disk.sync_dir(SEGMENT_DIR).map_err(failed)?;
-    }
+    disk.sync_dir(SEGMENT_DIR).map_err(failed)?;
     Ok(file)
 }
 

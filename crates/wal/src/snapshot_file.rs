@@ -18,7 +18,6 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::level::Level;
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta, SnapshotName};
 use quorate_raft::types::{ClusterId, EntryId, GroupId};
 
@@ -346,9 +345,7 @@ impl Header {
         }
         let meta = SnapshotMeta::decode(&mut fields.split_to(meta_len))
             .map_err(|error| damage(&format!("invalid snapshot metadata: {error}")))?;
-        if !planted::is(Bug::NewerSnapshotInstalled) {
-            LevelTooNew::check(meta.level, options.max_level).map_err(LogError::LevelTooNew)?;
-        }
+        LevelTooNew::check(meta.level, options.max_level).map_err(LogError::LevelTooNew)?;
         Ok(Header { meta, header_len, chunk_bytes, content_bytes, check })
     }
 

@@ -4,7 +4,6 @@
 use std::io;
 
 use bytes::BufMut;
-use quorate_raft::planted::{self, Bug};
 use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
 
 use crate::disk::Disk;
@@ -101,14 +100,10 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         assert!(self.chunks == self.header.chunks(), "the chunks hold the whole state");
         let header = self.header.encode(&self.options);
         self.disk.write_at(&self.file, &header, 0).map_err(failed)?;
-        if !planted::is(Bug::SnapshotNotSynced) {
-            self.disk.sync(&self.file).map_err(failed)?;
-        }
+        self.disk.sync(&self.file).map_err(failed)?;
         let name = file_name(self.header.meta.last, Origin::Taken);
         self.disk.rename(&self.beside, &name).map_err(failed)?;
-        if !planted::is(Bug::SnapshotNameNotSynced) {
-            self.disk.sync_dir(SNAPSHOT_DIR).map_err(failed)?;
-        }
+        self.disk.sync_dir(SNAPSHOT_DIR).map_err(failed)?;
         Ok(self.header.name())
     }
 

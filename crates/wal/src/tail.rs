@@ -4,7 +4,6 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
-use quorate_raft::planted::{self, Bug};
 
 use crate::batch::BatchHead;
 use crate::closed::{CLOSED_FILE, Closing};
@@ -48,7 +47,7 @@ impl Proven {
     /// Call this before recovery changes the log, because changes can destroy the other evidence that the batch was durable. Recovery may remove a
     /// later, incomplete batch, and the first write removes the file CLOSED.
     pub(crate) fn keep<D: Disk>(self, disk: &D, through: Position) -> Result<(), LogError> {
-        if (self.by == DURABLE_FILE && self.through >= through) || planted::is(Bug::DamageProofForgotten) {
+        if self.by == DURABLE_FILE && self.through >= through {
             return Ok(());
         }
         let mut body = Vec::with_capacity(DURABLE_LEN);
@@ -76,7 +75,7 @@ pub(crate) fn judge(
     proven: Proven,
 ) -> Result<Vec<Range<usize>>, LogError> {
     assert!(end.is_multiple_of(SECTOR), "batches begin with sectors");
-    if !broken.case.may_be_torn() && !planted::is(Bug::DamageCutAsTornTail) {
+    if !broken.case.may_be_torn() {
         return Err(segment.damage(broken.at, broken.what.clone()));
     }
     let here = Position { segment: segment.segment, offset: end as u64 };
@@ -96,7 +95,7 @@ pub(crate) fn judge(
                     format!("{}, but batch {number} at byte {at} says that this was durable", broken.what);
                 return Err(segment.damage(end, what));
             }
-            if !planted::is(Bug::MisdirectedBatchCut) && stands_elsewhere(segment, at, end, broken) {
+            if stands_elsewhere(segment, at, end, broken) {
                 return Err(segment.damage(at, format!("this is the batch that belongs at byte {end}")));
             }
             match cut.last_mut() {

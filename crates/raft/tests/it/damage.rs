@@ -1,7 +1,7 @@
 //! Tests for entries that a disk has lost. A node gets such entries back from its peers, or they stay missing. It never guesses their content. See
 //! the paper "Protocol-Aware Recovery" (FAST 2018).
 //!
-//! Related: known bug T79 and the planted bug `DamageCutAsTornTail`.
+//! Related: known bug T79.
 
 use bytes::Bytes;
 use quorate_raft::config::Config;

@@ -72,7 +72,7 @@ fn an_acknowledgement_of_what_was_never_sent_is_dropped() {
 
 /// A late append request neither adds nor removes entries.
 ///
-/// See bug R23 (async-raft 9540c90) in docs/known-bugs.md, and the planted bug `StaleAppendShortensLog`.
+/// See bug R23 (async-raft 9540c90) in docs/known-bugs.md.
 #[test]
 fn a_late_request_never_shortens_the_log() {
     let mut cluster = settled_leader();
@@ -94,7 +94,7 @@ fn a_late_request_never_shortens_the_log() {
 
 /// A follower refuses an append that conflicts with committed entries, and does not truncate its log.
 ///
-/// See bug Q07 in docs/known-bugs.md, and the planted bug `CommittedEntriesTruncated`.
+/// See bug Q07 in docs/known-bugs.md.
 #[test]
 fn a_conflict_with_what_is_committed_is_refused() {
     let mut cluster = settled_leader();

@@ -90,8 +90,6 @@ fn s6_4_1_the_lease_is_counted_from_the_sending_of_the_round() {
 
 /// A peer promises not to vote for a certain time, but its clock may run faster than the leader's clock. So the leader's lease must be shorter than
 /// the promised time.
-///
-/// The planted bug `LeaseIgnoresDrift` breaks this rule.
 #[test]
 fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
     let lease_us =
@@ -108,7 +106,7 @@ fn s6_4_1_the_lease_is_shorter_than_the_promise_by_the_bound_on_drift() {
 }
 
 /// A leader does not know the newest commit index until it has committed an entry of its own term, so until then it answers no read, even with a
-/// valid lease. Known bug T54; catches the planted bug `ReadBeforeOwnCommit`.
+/// valid lease. Known bug T54.
 #[test]
 fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     let mut cluster = led_by_one();
@@ -197,7 +195,7 @@ fn s6_4_1_a_node_that_starts_votes_for_nobody_for_as_long_as_it_may_have_promise
 
 /// The leader's lease ends when the leader asks another node to take over. Lease promises from before that request do not restore the lease.
 ///
-/// See bug R36 in docs/known-bugs.md, and the planted bug `TransferKeepsLease`.
+/// See bug R36 in docs/known-bugs.md.
 #[test]
 fn s6_4_1_a_leader_that_hands_over_has_no_lease_until_newer_rounds_are_answered() {
     let mut cluster = led_by_one();

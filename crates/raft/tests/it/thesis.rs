@@ -364,7 +364,7 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
 }
 
 /// An entry of an older term can be stored on a majority and still be replaced (figure 3.7 of the thesis, figure 8 of the paper). Known bug T32 (CCF
-/// #4472); catches the planted bug `OldTermCommittedByCount`.
+/// #4472).
 #[test]
 fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     // Figure 3.7 (a), (b): n1 led term 2 and replicated 2:3 to n2; n5 led term 3 and holds 3:3.
@@ -451,8 +451,7 @@ fn s3_7_a_follower_that_was_down_is_brought_up_to_date() {
     assert_eq!(cluster.raft(3).status().applied, Index(22));
 }
 
-/// A node sends a vote only after the vote is on disk, and acknowledges an entry only after the entry is on disk. Known bug R57; catches the planted
-/// bugs `PromiseBeforeFsync` and `VoteNotPersisted`.
+/// A node sends a vote only after the vote is on disk, and acknowledges an entry only after the entry is on disk. Known bug R57.
 #[test]
 fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
     let mut cluster = Cluster::new(3);

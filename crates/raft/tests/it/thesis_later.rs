@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, entries_of, heartbeat_answer, id};
 
 /// A leader steps down if its messages reach all nodes but it receives no responses.
 ///
-/// See bug R05 (openraft, one-way isolation) in docs/known-bugs.md, and the planted bug `NoCheckQuorum`.
+/// See bug R05 (openraft, one-way isolation) in docs/known-bugs.md.
 #[test]
 fn s6_2_a_leader_that_no_quorum_answers_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -79,8 +79,7 @@ fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_anothe
     assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
 }
 
-/// While a node hears from a leader, it must refuse vote and pre-vote requests and keep its term (thesis 4.2.3). Catches the planted bug
-/// `PreVoteWhileLeaderLives`.
+/// While a node hears from a leader, it must refuse vote and pre-vote requests and keep its term (thesis 4.2.3).
 #[test]
 fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     let mut cluster = Cluster::new(3);
@@ -121,8 +120,7 @@ fn s6_2_a_forced_election_is_heard_while_a_leader_lives() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// A leader knows which entries of earlier terms are committed only after it has committed an entry of its own term. Known bugs T47 and R39; catches
-/// the planted bug `ReadBeforeOwnCommit`.
+/// A leader knows which entries of earlier terms are committed only after it has committed an entry of its own term. Known bugs T47 and R39.
 #[test]
 fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     let mut cluster = Cluster::new(3);
@@ -145,7 +143,7 @@ fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     assert_eq!(cluster.node(1).reads, [(7, Index(2))]);
 }
 
-/// An isolated leader cannot confirm a read with a quorum, so it must not answer the read. Known bug R35; catches the planted bug `ReadWithoutRound`.
+/// An isolated leader cannot confirm a read with a quorum, so it must not answer the read. Known bug R35.
 #[test]
 fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_down() {
     let mut cluster = Cluster::new(3);

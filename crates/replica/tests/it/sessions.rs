@@ -338,8 +338,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     );
 }
 
-/// If a client retries a request after its stored answer was evicted, the request is not applied again. Known bug Q02; catches the planted bug
-/// `ForgottenKeyApplied`.
+/// If a client retries a request after its stored answer was evicted, the request is not applied again. Known bug Q02.
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
     let one = 106;
@@ -387,8 +386,7 @@ fn jumps_of_the_wall_clock_neither_forget_keys_nor_keep_them_for_ever() {
     assert_eq!(run.applier.state().sum, 5);
 }
 
-/// A snapshot includes the session tables, so a repeated request gets its original answer after a restore. Detects the planted bugs
-/// `SnapshotWithoutSessions` and `RepeatedRequestApplied`.
+/// A snapshot includes the session tables, so a repeated request gets its original answer after a restore.
 #[test]
 fn the_tables_are_part_of_the_snapshot() {
     let limits = SessionLimits { max_sessions_len: 3, max_keys_len: 2, ..SessionLimits::default() };

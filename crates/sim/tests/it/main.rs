@@ -7,7 +7,6 @@ mod damage;
 mod disks;
 mod explorer;
 mod failover;
-mod gaps;
 mod histories;
 mod links;
 mod own_machines;

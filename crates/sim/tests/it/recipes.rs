@@ -22,10 +22,7 @@ fn a_line_means_the_run_that_wrote_it() {
     check("--seed 7 --until 12.345678s", "--seed 7 --until 12.345678s");
     check("--seed 7 --until 0.5s --operations 9", "--seed 7 --operations 9 --until 0.5s");
     check("--seed 7 --knobs window,loss --only ,", "--seed 7 --knobs loss,window --only none");
-    check(
-        "--seed 7 --knobs none --drill liveness --planted Bug",
-        "--seed 7 --knobs none --drill liveness --planted Bug",
-    );
+    check("--seed 7 --knobs none --drill liveness", "--seed 7 --knobs none --drill liveness");
 }
 
 #[test]

@@ -49,7 +49,6 @@ fn what_is_no_verb_or_option_is_refused_with_the_usage() {
         ("run --seed 1 --nodes 9", "--nodes 9"),
         ("many", "--minutes M"),
         ("many --seeds 1 --minutes 1", "--minutes M"),
-        ("run --seed 1 --planted NoSuchBug", "NoSuchBug"),
     ] {
         check(line, 2, &[words, "exit codes:"]);
     }

@@ -39,7 +39,7 @@ use crate::backup::BackupSource;
 use crate::bootstrap::find_cluster;
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::directory::Directory;
+use crate::directory;
 use crate::error::{NodeError, StartError, not_restored};
 use crate::inbox_budget::InboxBudget;
 use crate::known_peers::{KnownPeers, random_u128};
@@ -318,7 +318,7 @@ async fn wire<S: StateMachine>(
         known_peers,
         bootstrap: Arc::clone(&bootstrap),
         jobs,
-        directory: Directory::new(plan.node, addresses)
+        directory: directory::Directory::new(plan.node, addresses)
             .advertising(builder.advertise)
             .cached_in(&builder.directory),
         tls: builder.tls,

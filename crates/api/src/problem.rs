@@ -19,6 +19,10 @@ pub struct Problem {
     pub detail: String,
     /// Advice on what the caller can do next.
     pub hint: String,
+    /// Set if `hint` refers to an HTTP route or parameter, so that other interfaces can give the
+    /// equivalent advice without parsing the text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint_code: Option<HintCode>,
     /// Whether the request may have been applied.
     pub applied: WasApplied,
     /// The position of the error in the request body.
@@ -118,6 +122,31 @@ pub enum ProblemCode {
     Other,
 }
 
+/// The machine-readable form of a hint. A client reads a code of a newer server as `Other`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HintCode {
+    /// Check the status of the cluster.
+    ClusterStatus,
+    /// List the available operations.
+    ListRoutes,
+    /// List the machines.
+    ListMachines,
+    /// List the instances of the machine.
+    ListInstances,
+    /// List the states of the machine.
+    ListStates,
+    /// Omit the version to get the latest one.
+    OmitVersion,
+    /// Start the history at the oldest retained revision.
+    HistoryFrom,
+    /// List the webhooks.
+    ListWebhooks,
+    /// A code that this client does not know.
+    #[serde(other)]
+    Other,
+}
+
 impl ProblemCode {
     /// The HTTP status and the exit code of a problem.
     pub const fn meaning(self) -> Meaning {
@@ -158,6 +187,7 @@ impl Problem {
             code,
             detail: detail.into(),
             hint: hint.into(),
+            hint_code: None,
             applied: WasApplied::No,
             place: None,
             errors: Vec::new(),

@@ -3,15 +3,14 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::outcome::{AnswerFields, Committed, Created, Ignored, Outcome, OutcomeKind, Rejection};
+use crate::outcome::{AnswerFields, Outcome};
 use crate::problem::{Problem, ProblemCode, WasApplied};
 use crate::proposal::Expect;
-use crate::transaction::TransactionStep;
 
-/// One line of a batch request. With `event` or `to` it is a proposal; with neither it creates an instance.
+/// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal; with neither it creates an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct BatchLine {
+pub struct Mutation {
     /// The name of the machine.
     pub machine: String,
     /// The id of the instance.
@@ -31,20 +30,12 @@ pub struct BatchLine {
     /// For a proposal: the state or revision that the instance must have before the transition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
-    /// The idempotency key of this line, as in the header `Idempotency-Key`.
+    /// Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The request id of this batch line: a session id and a sequence number, in the format of the header `Quorate-Request`.
+    /// Batches only: the request id of this line, as in the `Quorate-Request` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
-}
-
-impl BatchLine {
-    /// Converts the line into a transaction step, and drops its request id.
-    pub fn into_step(self) -> TransactionStep {
-        let BatchLine { machine, id, event, to, context, data, expect, key: _, request: _ } = self;
-        TransactionStep { machine, id, event, to, context, data, expect }
-    }
 }
 
 /// One line of a batch response: the fields of `answer`, and the request line to which they belong.
@@ -75,23 +66,9 @@ pub struct BatchEnd {
 #[serde(untagged, try_from = "AnswerFields")]
 pub enum BatchAnswer {
     /// This line of the batch request has an outcome: created, committed, ignored or rejected.
-    Outcome(LineOutcome),
+    Outcome(Outcome),
     /// This line of the batch failed with an error. The other lines still get their own answers.
     Problem(Problem),
-}
-
-/// The outcome of one line of a batch request.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(tag = "outcome", rename_all = "snake_case")]
-pub enum LineOutcome {
-    /// The instance was created.
-    Created(Created),
-    /// The instance has made a transition.
-    Committed(Committed),
-    /// The state ignores the event.
-    Ignored(Ignored),
-    /// The proposal or the creation was rejected.
-    Rejected(Rejection),
 }
 
 impl TryFrom<AnswerFields> for LineResponse {
@@ -107,14 +84,7 @@ impl TryFrom<AnswerFields> for BatchAnswer {
     type Error = &'static str;
 
     fn try_from(fields: AnswerFields) -> Result<BatchAnswer, &'static str> {
-        let outcome = match fields.outcome {
-            Some(OutcomeKind::Created) => fields.created().map(LineOutcome::Created),
-            Some(_) => fields.outcome().map(|outcome| match outcome {
-                Outcome::Committed(committed) => LineOutcome::Committed(committed),
-                Outcome::Ignored(ignored) => LineOutcome::Ignored(ignored),
-                Outcome::Rejected(rejection) => LineOutcome::Rejected(rejection),
-            }),
-            None => {
+        if fields.outcome.is_none() {
                 let code = serde_json::from_value(fields.code.into()).unwrap_or(ProblemCode::Other);
                 let problem =
                     Problem::new(code, fields.detail.unwrap_or_default(), fields.hint.unwrap_or_default());
@@ -122,8 +92,7 @@ impl TryFrom<AnswerFields> for BatchAnswer {
                     applied: fields.applied.unwrap_or(WasApplied::Unknown),
                     ..problem
                 }));
-            }
-        };
-        outcome.map(BatchAnswer::Outcome).ok_or(AnswerFields::INCOMPLETE)
+        }
+        fields.outcome().map(BatchAnswer::Outcome).ok_or(AnswerFields::INCOMPLETE)
     }
 }

@@ -57,35 +57,40 @@ impl AnswerFields {
     /// The error message for an answer that lacks a required field.
     pub(crate) const INCOMPLETE: &str = "the answer lacks a field that its outcome needs";
 
-    pub(crate) fn created(self) -> Option<Created> {
-        let (revision, version, index, term) = (self.revision?, self.version?, self.index?, self.term?);
-        Some(Created {
-            machine: self.machine?,
-            id: self.id?,
-            state: self.state?,
-            revision,
-            version,
-            index,
-            term,
-        })
-    }
-
     pub(crate) fn outcome(self) -> Option<Outcome> {
-        let AnswerFields { event, from, to, state, allowed, revision, version, index, term, .. } = self;
-        if let OutcomeKind::Rejected = self.outcome? {
-            let (code, detail) = (RejectionCode::from_word(&self.code?), self.detail?);
-            let rejection = Rejection { code, detail, state, allowed, revision, version, index, term };
-            return Some(Outcome::Rejected(rejection));
-        }
-        let (event, revision, version, index, term) = (event?, revision?, version?, index?, term?);
+        let AnswerFields { machine, id, event, from, to, state, allowed, .. } = self;
+        let AnswerFields { revision, version, index, term, .. } = self;
         Some(match self.outcome? {
-            OutcomeKind::Committed => {
-                Outcome::Committed(Committed { event, from: from?, to: to?, revision, version, index, term })
+            OutcomeKind::Created => Outcome::Created(Created {
+                machine: machine?,
+                id: id?,
+                state: state?,
+                revision: revision?,
+                version: version?,
+                index: index?,
+                term: term?,
+            }),
+            OutcomeKind::Committed => Outcome::Committed(Committed {
+                event: event?,
+                from: from?,
+                to: to?,
+                revision: revision?,
+                version: version?,
+                index: index?,
+                term: term?,
+            }),
+            OutcomeKind::Ignored => Outcome::Ignored(Ignored {
+                event: event?,
+                state: state?,
+                revision: revision?,
+                version: version?,
+                index: index?,
+                term: term?,
+            }),
+            OutcomeKind::Rejected => {
+                let (code, detail) = (RejectionCode::from_word(&self.code?), self.detail?);
+                Outcome::Rejected(Rejection { code, detail, state, allowed, revision, version, index, term })
             }
-            OutcomeKind::Ignored => {
-                Outcome::Ignored(Ignored { event, state: state?, revision, version, index, term })
-            }
-            OutcomeKind::Created | OutcomeKind::Rejected => return None,
         })
     }
 }
@@ -101,15 +106,19 @@ impl TryFrom<AnswerFields> for Answer {
     }
 }
 
-/// The outcome of a proposal.
+/// The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a transaction.
+///
+/// A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored` or `Rejected`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
+    /// The instance was created.
+    Created(Created),
     /// The instance has made a transition, and a quorum has the entry on disk.
     Committed(Committed),
     /// The definition says that the current state ignores the event: nothing has changed.
     Ignored(Ignored),
-    /// The proposal was rejected, and the instance has made no transition.
+    /// The command was rejected and changed nothing.
     Rejected(Rejection),
 }
 
@@ -279,31 +288,22 @@ impl RejectionCode {
 }
 
 impl Outcome {
-    /// The HTTP status and the exit code of the answer to a proposal.
+    /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn meaning(&self) -> Meaning {
         match self {
+            Outcome::Created(_) => of(201, Exit::Ok),
             Outcome::Committed(_) | Outcome::Ignored(_) => of(200, Exit::Ok),
             Outcome::Rejected(rejection) => rejection.code.meaning(),
         }
     }
-}
 
-/// The answer to a request to create an instance.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(tag = "outcome", rename_all = "snake_case")]
-pub enum Creation {
-    /// The instance was created.
-    Created(Created),
-    /// The instance was not created. If the code is `already_exists`, it was there before.
-    Rejected(Rejection),
-}
-
-impl Creation {
-    /// Returns the HTTP status and the command line's exit code for this outcome of creating an instance.
-    pub const fn meaning(&self) -> Meaning {
+    /// Returns `created`, `committed`, `ignored`, or the code of a rejection, for use as a metric label.
+    pub const fn label(&self) -> &'static str {
         match self {
-            Creation::Created(_) => of(201, Exit::Ok),
-            Creation::Rejected(rejection) => rejection.code.meaning(),
+            Outcome::Created(_) => "created",
+            Outcome::Committed(_) => "committed",
+            Outcome::Ignored(_) => "ignored",
+            Outcome::Rejected(rejection) => rejection.code.as_str(),
         }
     }
 }

@@ -1,43 +1,30 @@
 //! Bodies of `POST /v1/transactions`: several creations and proposals, all or none.
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::batch::Mutation;
 use crate::meaning::{Exit, Meaning, of};
-use crate::outcome::{Committed, Created, Ignored, Rejection};
-use crate::proposal::Expect;
+use crate::outcome::{Outcome, Rejection};
 
 /// The body of `POST /v1/transactions`: steps that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transaction {
     /// The steps of the transaction. They are applied in order, and each step sees the effects of the earlier steps.
-    pub steps: Vec<TransactionStep>,
+    /// A step cannot have a `key` or a `request`: the transaction has a single request id.
+    #[serde(deserialize_with = "steps_without_request_ids")]
+    pub steps: Vec<Mutation>,
 }
 
-/// One step of a transaction. With `event` or `to` it is a proposal; with neither it creates an instance.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TransactionStep {
-    /// The name of the machine.
-    pub machine: String,
-    /// The id of the instance.
-    pub id: String,
-    /// The name of the proposed event.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub event: Option<String>,
-    /// The requested target state.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<String>,
-    /// Only for creating an instance: initial values for the fields of the instance (its context). Omitted fields get their defaults.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub context: Option<Map<String, Value>>,
-    /// For a proposal: the data of the event.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub data: Option<Map<String, Value>>,
-    /// For a proposal: the state or revision that the instance must have before the transition.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect: Option<Expect>,
+fn steps_without_request_ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Mutation>, D::Error> {
+    let steps = Vec::<Mutation>::deserialize(deserializer)?;
+    if steps.iter().any(|step| step.key.is_some() || step.request.is_some()) {
+        return Err(D::Error::custom(
+            "a transaction step cannot have `key` or `request`; set the request id for the whole transaction",
+        ));
+    }
+    Ok(steps)
 }
 
 /// The answer to a transaction.
@@ -46,8 +33,8 @@ pub struct TransactionStep {
 pub enum TransactionOutcome {
     /// All steps of the transaction were applied.
     Committed {
-        /// The outcome of each step of the transaction.
-        steps: Vec<StepOutcome>,
+        /// The outcome of each step: created, committed or ignored.
+        steps: Vec<Outcome>,
     },
     /// The transaction was rejected, and no step was applied.
     Rejected {
@@ -58,18 +45,6 @@ pub enum TransactionOutcome {
         #[serde(flatten)]
         rejection: Rejection,
     },
-}
-
-/// The outcome of one step of a transaction.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(tag = "outcome", rename_all = "snake_case")]
-pub enum StepOutcome {
-    /// This step of the transaction created an instance.
-    Created(Created),
-    /// This step of the transaction moved an instance through a transition.
-    Committed(Committed),
-    /// The state ignores the event. The transaction does not fail because of this.
-    Ignored(Ignored),
 }
 
 impl TransactionOutcome {

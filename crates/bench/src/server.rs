@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
-use quorate_api::instance::CreateInstance;
+use quorate_api::batch::{BatchAnswer, Mutation};
 use quorate_api::outcome::Outcome;
+use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
 use quorate_tls::ClientTls;
@@ -358,16 +358,16 @@ async fn closed_loop_of_batches(
             let mut since = Instant::now();
             let data = serde_json::Map::from_iter([("filler".to_string(), filler.into())]);
             for event in EVENTS.iter().cycle() {
-                let line = |id: &String| BatchLine {
+                let line = |id: &String| Mutation {
                     machine: "lifecycle".to_string(),
                     id: id.clone(),
                     event: Some((*event).to_string()),
                     data: Some(data.clone()),
-                    ..BatchLine::default()
+                    ..Mutation::default()
                 };
                 let answers = client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
                 for answer in &answers {
-                    ensure!(matches!(answer, BatchAnswer::Outcome(LineOutcome::Committed(_))), "{answer:?}");
+                    ensure!(matches!(answer, BatchAnswer::Outcome(Outcome::Committed(_))), "{answer:?}");
                 }
                 let now = Instant::now();
                 let latency = u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX);

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use quorate_api::batch::{BatchAnswer, BatchEnd, BatchLine, LineOutcome, LineResponse};
+use quorate_api::batch::{BatchAnswer, BatchEnd, Mutation, LineResponse};
+use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -28,7 +29,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`]. The call fails as a whole only if no line has received a response.
-    pub async fn propose_all(&self, lines: &[BatchLine]) -> Result<Vec<BatchAnswer>, ClientError> {
+    pub async fn propose_all(&self, lines: &[Mutation]) -> Result<Vec<BatchAnswer>, ClientError> {
         let lines = lines.iter().map(|line| Line::new(line, self.generates_keys()));
         let mut batch = Batch { lines: lines.collect::<Result<_, _>>()?, has_response: false };
         let mut attempts = self.begin_call();
@@ -184,9 +185,9 @@ impl<'a> Batch<'a> {
 }
 
 impl<'a> Line<'a> {
-    fn new(line: &'a BatchLine, generate_key: bool) -> Result<Line<'a>, ClientError> {
+    fn new(line: &'a Mutation, generate_key: bool) -> Result<Line<'a>, ClientError> {
         let has_id = line.key.is_some() || line.request.is_some();
-        let keyed = (generate_key && !has_id).then(|| BatchLine { key: Some(random_key()), ..line.clone() });
+        let keyed = (generate_key && !has_id).then(|| Mutation { key: Some(random_key()), ..line.clone() });
         let json = serde_json::to_vec(keyed.as_ref().unwrap_or(line));
         let mut json =
             json.map_err(|error| ClientError::Invalid(format!("a line is not valid JSON: {error}")))?;
@@ -197,7 +198,7 @@ impl<'a> Line<'a> {
 
     fn record(&mut self, mut answer: BatchAnswer) {
         if self.unknown
-            && let BatchAnswer::Outcome(LineOutcome::Rejected(rejection)) = &answer
+            && let BatchAnswer::Outcome(Outcome::Rejected(rejection)) = &answer
             && let Some(problem) = unlogged_rejection(rejection)
         {
             answer = BatchAnswer::Problem(problem);
@@ -279,14 +280,14 @@ pub struct Pipeline {
     lines: mpsc::Sender<Waiting>,
 }
 
-type Waiting = (BatchLine, oneshot::Sender<Result<LineOutcome, ClientError>>);
+type Waiting = (Mutation, oneshot::Sender<Result<Outcome, ClientError>>);
 
 impl Pipeline {
     /// Sends a creation or a proposal and waits for its answer. To keep the order of proposals to one instance, await each before the next.
     ///
     /// # Errors
     /// See [`ClientError`]. A rejection is an answer and not an error.
-    pub async fn submit(&self, line: BatchLine) -> Result<LineOutcome, ClientError> {
+    pub async fn submit(&self, line: Mutation) -> Result<Outcome, ClientError> {
         let (sender, answer) = oneshot::channel();
         let ended = || ClientError::NotAccepted { attempts: 0, failures: Vec::new() };
         self.lines.send((line, sender)).await.map_err(|_| ended())?;

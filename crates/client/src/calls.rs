@@ -19,7 +19,7 @@ use quorate_api::header::{
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
-use quorate_api::outcome::{Answer, Creation};
+use quorate_api::outcome::{Outcome, Answer};
 use quorate_api::proposal::Propose;
 use quorate_api::signed::AddKey;
 use quorate_api::take::{DeletedMachine, Deletion, Take, TakeOutcome};
@@ -157,7 +157,7 @@ impl Client {
         machine: &str,
         create: &CreateInstance,
         options: &WriteOptions,
-    ) -> Result<Creation, ClientError> {
+    ) -> Result<Outcome, ClientError> {
         let path = format!("/v1/machines/{}/instances", encode(machine));
         self.call(&self.write(path, create, options)?).await
     }

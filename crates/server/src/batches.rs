@@ -10,7 +10,7 @@ use axum_core::body::Body;
 use axum_core::response::Response;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use quorate_api::batch::BatchLine;
+use quorate_api::batch::{Mutation};
 use quorate_api::problem::ProblemCode;
 use tokio::sync::mpsc;
 
@@ -124,7 +124,7 @@ async fn read(app: App, body: &mut Body, connection: Arc<Connection>, intake: &m
 }
 
 /// Parses a line, and charges its size to the memory budget of the connection.
-fn parse(connection: &Arc<Connection>, line: &[u8], max_bytes: usize) -> (Result<BatchLine, Failure>, Held) {
+fn parse(connection: &Arc<Connection>, line: &[u8], max_bytes: usize) -> (Result<Mutation, Failure>, Held) {
     let mut held = connection.hold();
     if line.len() > max_bytes {
         return (Err(too_long(max_bytes)), held);

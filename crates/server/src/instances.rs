@@ -3,7 +3,7 @@
 use axum_core::response::Response;
 use quorate::{Proposed, RequestId};
 use quorate_api::instance::{CreateInstance, ListPage};
-use quorate_api::outcome::Creation;
+use quorate_api::outcome::Outcome;
 use quorate_api::signed::to_hex;
 use quorate_machine::{CONTEXT_LEVEL, Command, Filter, Hash, Reply};
 
@@ -29,11 +29,11 @@ pub(crate) async fn create(app: App, call: Call) -> Result<Response, Failure> {
     };
     let command = Command::Create { machine: machine.clone(), id, context };
     let creation = match app.decide(&call, headers, &machine, command, false).await? {
-        Err(rejection) => Creation::Rejected(rejection),
-        Ok(Proposed { reply: Reply::Created(created), .. }) => Creation::Created(created),
+        Err(rejection) => Outcome::Rejected(rejection),
+        Ok(Proposed { reply: Reply::Created(created), .. }) => Outcome::Created(created),
         Ok(_) => return Err(translate::strange_reply()),
     };
-    app.telemetry.count_outcome(translate::creation_word(&creation));
+    app.telemetry.count_outcome(creation.label());
     Ok(json(creation.meaning().status, &creation))
 }
 

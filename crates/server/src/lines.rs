@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate::{ProposeError, Proposed};
-use quorate_api::batch::{BatchAnswer, BatchEnd, BatchLine, LineOutcome, LineResponse};
-use quorate_api::outcome::Rejection;
+use quorate_api::batch::{BatchAnswer, BatchEnd, Mutation, LineResponse};
+use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::problem::{Problem, ProblemCode};
 use quorate_machine::{Command, Reply};
 use tokio::sync::mpsc;
@@ -122,12 +122,12 @@ impl Intake {
     /// Submits lines of a batch, each with its number. Waits while too many lines are unanswered. Returns false if the client has disconnected.
     pub(crate) async fn take(
         &mut self,
-        lines: impl IntoIterator<Item = (u64, (Result<BatchLine, Failure>, Held))>,
+        lines: impl IntoIterator<Item = (u64, (Result<Mutation, Failure>, Held))>,
     ) -> bool {
         let arrived = Instant::now();
         // Validate all batch lines first and then propose them, so that the proposals reach the node together and share one disk write.
-        let check = |(number, (line, held)): (u64, (Result<BatchLine, Failure>, Held))| {
-            let lane = |line: &BatchLine| self.hasher.hash_one((&line.machine, &line.id));
+        let check = |(number, (line, held)): (u64, (Result<Mutation, Failure>, Held))| {
+            let lane = |line: &Mutation| self.hasher.hash_one((&line.machine, &line.id));
             (number, line.as_ref().map_or(0, lane), line.and_then(|line| self.command(line)), held)
         };
         let checked: Vec<_> = lines.into_iter().map(check).collect();
@@ -136,7 +136,7 @@ impl Intake {
             let refused = |answer| Slot::Answered(Box::new(answer));
             let slot = match command {
                 Err(failure) => refused(BatchAnswer::Problem(failure.into_problem())),
-                Ok(Err(rejection)) => refused(BatchAnswer::Outcome(LineOutcome::Rejected(rejection))),
+                Ok(Err(rejection)) => refused(BatchAnswer::Outcome(Outcome::Rejected(rejection))),
                 Ok(Ok((command, headers))) => {
                     let headers = WriteHeaders { bytes: held.bytes(), ..headers };
                     self.lanes.add(lane, (command, headers, arrived));
@@ -150,7 +150,7 @@ impl Intake {
 
     /// Converts one line of a batch request into a command. Also returns the batch's headers, with the request id of this line. Returns `Ok(Err(_))`
     /// if validation rejects the command.
-    fn command(&self, line: BatchLine) -> Result<Result<(Command, WriteHeaders), Rejection>, Failure> {
+    fn command(&self, line: Mutation) -> Result<Result<(Command, WriteHeaders), Rejection>, Failure> {
         let id = match (&line.key, &line.request) {
             (None, None) => None,
             (Some(key), None) => Some(key_request(key)?),
@@ -163,7 +163,7 @@ impl Intake {
             Some(caller) => id.map(|id| caller.own_request(id)),
             None => id,
         };
-        let command = transactions::command(self.caller.as_ref(), line.into_step())?;
+        let command = transactions::command(self.caller.as_ref(), line)?;
         let headers = WriteHeaders { request_id, ..self.headers.clone() };
         Ok(translate::check(&command)?.map(|()| (command, headers)))
     }
@@ -289,15 +289,15 @@ async fn give_up(interrupt: &Interrupt, cutoff: &mut Option<tokio::time::Instant
 fn answer(app: &App, proposed: Result<Proposed<Reply>, ProposeError>) -> BatchAnswer {
     let outcome = match proposed {
         Ok(Proposed { reply, .. }) => translate::line_outcome(reply),
-        Err(error) => translate::refused(&error, &app.telemetry).map(LineOutcome::Rejected),
+        Err(error) => translate::refused(&error, &app.telemetry).map(Outcome::Rejected),
     };
     match outcome {
         Ok(outcome) => {
             app.telemetry.count_outcome(match &outcome {
-                LineOutcome::Created(_) => "created",
-                LineOutcome::Committed(_) => "committed",
-                LineOutcome::Ignored(_) => "ignored",
-                LineOutcome::Rejected(rejection) => rejection.code.as_str(),
+                Outcome::Created(_) => "created",
+                Outcome::Committed(_) => "committed",
+                Outcome::Ignored(_) => "ignored",
+                Outcome::Rejected(rejection) => rejection.code.as_str(),
             });
             BatchAnswer::Outcome(outcome)
         }

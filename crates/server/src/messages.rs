@@ -1,7 +1,8 @@
 //! Static types for the messages of the gRPC streams, which are faster than dynamic messages. A test compares them with `quorate.proto`.
 
 use bytes::Bytes;
-use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome, LineResponse};
+use quorate_api::batch::{BatchAnswer, Mutation, LineResponse};
+use quorate_api::outcome;
 use quorate_api::proposal::Expect;
 use serde_json::{Map, Value};
 
@@ -85,7 +86,7 @@ pub(crate) struct Part {
 }
 
 impl Line {
-    pub(crate) fn read(self) -> Result<BatchLine, Failure> {
+    pub(crate) fn read(self) -> Result<Mutation, Failure> {
         let object = |name: &str, text: Option<String>| -> Result<Option<Map<String, Value>>, Failure> {
             let Some(text) = text else { return Ok(None) };
             let hint = "write a JSON object with each key once";
@@ -99,7 +100,7 @@ impl Line {
         let Line { machine, id, event, to, context, data, expect, key, request } = self;
         let expect = expect.map(|Expected { revision, state }| Expect { revision, state });
         let (context, data) = (object("context", context)?, object("data", data)?);
-        Ok(BatchLine { machine, id, event, to, context, data, expect, key, request })
+        Ok(Mutation { machine, id, event, to, context, data, expect, key, request })
     }
 }
 
@@ -113,7 +114,7 @@ impl From<BatchAnswer> for Outcome {
     fn from(answer: BatchAnswer) -> Outcome {
         let word = |word: &str| Some(word.to_owned());
         match answer {
-            BatchAnswer::Outcome(LineOutcome::Created(created)) => Outcome {
+            BatchAnswer::Outcome(outcome::Outcome::Created(created)) => Outcome {
                 outcome: word("created"),
                 machine: Some(created.machine),
                 id: Some(created.id),
@@ -124,7 +125,7 @@ impl From<BatchAnswer> for Outcome {
                 term: Some(created.term),
                 ..Outcome::default()
             },
-            BatchAnswer::Outcome(LineOutcome::Committed(committed)) => Outcome {
+            BatchAnswer::Outcome(outcome::Outcome::Committed(committed)) => Outcome {
                 outcome: word("committed"),
                 event: Some(committed.event),
                 from: Some(committed.from),
@@ -135,7 +136,7 @@ impl From<BatchAnswer> for Outcome {
                 term: Some(committed.term),
                 ..Outcome::default()
             },
-            BatchAnswer::Outcome(LineOutcome::Ignored(ignored)) => Outcome {
+            BatchAnswer::Outcome(outcome::Outcome::Ignored(ignored)) => Outcome {
                 outcome: word("ignored"),
                 event: Some(ignored.event),
                 state: Some(ignored.state),
@@ -145,7 +146,7 @@ impl From<BatchAnswer> for Outcome {
                 term: Some(ignored.term),
                 ..Outcome::default()
             },
-            BatchAnswer::Outcome(LineOutcome::Rejected(rejection)) => Outcome {
+            BatchAnswer::Outcome(outcome::Outcome::Rejected(rejection)) => Outcome {
                 outcome: word("rejected"),
                 code: word(rejection.code.as_str()),
                 detail: Some(rejection.detail),

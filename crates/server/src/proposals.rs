@@ -43,7 +43,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
         Ok(_) => return Err(translate::strange_reply()),
     };
     let answer = Answer { outcome, explain: steps.map(translate::steps) };
-    app.telemetry.count_outcome(translate::outcome_word(&answer.outcome));
+    app.telemetry.count_outcome(answer.outcome.label());
     Ok(json(answer.outcome.meaning().status, &answer))
 }
 

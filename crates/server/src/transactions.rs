@@ -5,10 +5,11 @@ use std::sync::Arc;
 use axum_core::response::Response;
 use quorate::Proposed;
 use quorate_api::access::{Role, roles_for};
-use quorate_api::batch::LineOutcome;
+use quorate_api::batch::Mutation;
+use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::proposal::Propose;
-use quorate_api::transaction::{StepOutcome, Transaction, TransactionOutcome, TransactionStep};
+use quorate_api::transaction::{Transaction, TransactionOutcome};
 use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply, Transacted};
 
 use crate::app::App;
@@ -35,8 +36,8 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
 
 /// Converts one step of a transaction or batch request into a command. Checks that the caller has the role proposer for the step's machine. The
 /// router cannot check this, because the request path contains no machine name.
-pub(crate) fn command(caller: Option<&Arc<Caller>>, step: TransactionStep) -> Result<Command, Failure> {
-    let TransactionStep { machine, id, event, to, context, data, expect } = step;
+pub(crate) fn command(caller: Option<&Arc<Caller>>, step: Mutation) -> Result<Command, Failure> {
+    let Mutation { machine, id, event, to, context, data, expect, .. } = step;
     if let Some(caller) = caller.filter(|caller| !caller.may(Role::Proposer, Some(&machine))) {
         let what = format!("{} does not have the role proposer for machine {machine:?}", caller.name);
         return Err(Failure::new(ProblemCode::Forbidden, what, "ask an operator for it"));
@@ -63,14 +64,11 @@ pub(crate) fn command(caller: Option<&Arc<Caller>>, step: TransactionStep) -> Re
 fn outcome(Transacted { replies, failed, .. }: Transacted) -> Result<TransactionOutcome, Failure> {
     let mut steps = Vec::with_capacity(replies.len());
     for reply in replies {
-        steps.push(match translate::line_outcome(reply)? {
-            LineOutcome::Created(created) => StepOutcome::Created(created),
-            LineOutcome::Committed(committed) => StepOutcome::Committed(committed),
-            LineOutcome::Ignored(ignored) => StepOutcome::Ignored(ignored),
-            LineOutcome::Rejected(rejection) => {
-                return Ok(TransactionOutcome::Rejected { step: failed, rejection });
-            }
-        });
+        let outcome = translate::line_outcome(reply)?;
+        if let Outcome::Rejected(rejection) = outcome {
+            return Ok(TransactionOutcome::Rejected { step: failed, rejection });
+        }
+        steps.push(outcome);
     }
     Ok(TransactionOutcome::Committed { steps })
 }

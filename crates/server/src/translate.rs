@@ -1,8 +1,7 @@
 //! Translates types of the node and of the registry into types of the HTTP interface, where they differ.
 
 use quorate::{ProposeError, Step, StepKind};
-use quorate_api::batch::LineOutcome;
-use quorate_api::outcome::{self, Creation, ExplainStep, Outcome, Rejection, RejectionCode};
+use quorate_api::outcome::{Outcome, self, ExplainStep, Rejection, RejectionCode};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_machine::{CheckError, Command, Reply};
 use serde_json::{Map, Value};
@@ -37,12 +36,12 @@ pub(crate) fn steps(steps: Vec<Step>) -> Vec<ExplainStep> {
 }
 
 /// The outcome of a creation or a proposal.
-pub(crate) fn line_outcome(reply: Reply) -> Result<LineOutcome, Failure> {
+pub(crate) fn line_outcome(reply: Reply) -> Result<Outcome, Failure> {
     match reply {
-        Reply::Created(created) => Ok(LineOutcome::Created(created)),
-        Reply::Committed(committed) => Ok(LineOutcome::Committed(committed)),
-        Reply::Ignored(ignored) => Ok(LineOutcome::Ignored(ignored)),
-        Reply::Rejected(rejected) => Ok(LineOutcome::Rejected(Rejection::from(rejected))),
+        Reply::Created(created) => Ok(Outcome::Created(created)),
+        Reply::Committed(committed) => Ok(Outcome::Committed(committed)),
+        Reply::Ignored(ignored) => Ok(Outcome::Ignored(ignored)),
+        Reply::Rejected(rejected) => Ok(Outcome::Rejected(Rejection::from(rejected))),
         Reply::Defined(_)
         | Reply::Table(_)
         | Reply::Taken(_)
@@ -51,23 +50,6 @@ pub(crate) fn line_outcome(reply: Reply) -> Result<LineOutcome, Failure> {
         | Reply::Dropped { .. }
         | Reply::Migrated(_)
         | Reply::Transacted(_) => Err(strange_reply()),
-    }
-}
-
-/// The label of an outcome in the metrics.
-pub(crate) fn outcome_word(outcome: &Outcome) -> &'static str {
-    match outcome {
-        Outcome::Committed(_) => "committed",
-        Outcome::Ignored(_) => "ignored",
-        Outcome::Rejected(rejection) => rejection.code.as_str(),
-    }
-}
-
-/// The metric label for the outcome of a request to create an instance.
-pub(crate) fn creation_word(creation: &Creation) -> &'static str {
-    match creation {
-        Creation::Created(_) => "created",
-        Creation::Rejected(rejection) => rejection.code.as_str(),
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use quorate_api::batch::BatchLine;
+use quorate_api::batch::{Mutation};
 use quorate_api::feed::EventFilter;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};
@@ -128,7 +128,7 @@ async fn ask_rust(
             told(client.propose(&machine, &id, &propose, &options).await)
         }
         "propose_all" => {
-            let mut lines: Vec<BatchLine> = serde_json::from_value(a["lines"].clone()).expect("lines");
+            let mut lines: Vec<Mutation> = serde_json::from_value(a["lines"].clone()).expect("lines");
             for (number, line) in lines.iter_mut().enumerate() {
                 line.key = Some(format!("{machine}-{number}"));
             }

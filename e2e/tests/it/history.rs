@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_api::history::HistoryKind;
-use quorate_api::outcome::{self, Creation, Outcome};
+use quorate_api::outcome::{Outcome, self};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_client::{Client, ClientError};
 use quorate_sim::check::linearizable::history::{
@@ -279,10 +279,11 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
 }
 
 /// Converts the result of a request to create an instance into an `Answer` for the linearizability check. Returns `None` if the request's effect is unknown.
-pub(crate) fn told_of_creation(answer: &Result<Creation, ClientError>) -> Option<Answer> {
+pub(crate) fn told_of_creation(answer: &Result<Outcome, ClientError>) -> Option<Answer> {
     match answer {
-        Ok(Creation::Created(created)) => Some(Answer::Moved(standing(&created.state, created.revision))),
-        Ok(Creation::Rejected(rejection)) => Some(rejected(rejection)),
+        Ok(Outcome::Created(created)) => Some(Answer::Moved(standing(&created.state, created.revision))),
+        Ok(Outcome::Rejected(rejection)) => Some(rejected(rejection)),
+        Ok(other) => panic!("not the outcome of a creation: {other:?}"),
         Err(error) => refused(error),
     }
 }
@@ -293,7 +294,7 @@ pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) ->
         Ok(answer) => match &answer.outcome {
             Outcome::Committed(moved) => Some(Answer::Moved(standing(&moved.to, moved.revision))),
             Outcome::Rejected(rejection) => Some(rejected(rejection)),
-            Outcome::Ignored(ignored) => panic!("`lifecycle` ignores nothing: {ignored:?}"),
+            other @ (Outcome::Created(_) | Outcome::Ignored(_)) => panic!("unexpected for `lifecycle`: {other:?}"),
         },
         Err(error) => refused(error),
     }

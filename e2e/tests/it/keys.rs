@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
+use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::outcome::Outcome;
 use quorate_api::instance::CreateInstance;
-use quorate_api::outcome::{Creation, Outcome};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError, DefinitionFormat, RequestId, WriteOptions};
@@ -21,7 +21,7 @@ async fn create(client: &Client, machine: &str, id: &str) {
     let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
     let options = keyed(format!("create-{id}"), Duration::ZERO);
     let created = client.create(machine, &create, &options).await.expect("a quorum is there");
-    assert!(matches!(created, Creation::Created(_)), "{created:?}");
+    assert!(matches!(created, Outcome::Created(_)), "{created:?}");
 }
 
 /// Proposes `event`, which must be committed, and returns the index of its log entry.
@@ -29,7 +29,7 @@ async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions)
     let propose = Propose { event: Some(event.to_owned()), ..Propose::default() };
     match client.propose("lifecycle", id, &propose, options).await.expect("a quorum is there").outcome {
         Outcome::Committed(committed) => committed.index,
-        other @ (Outcome::Ignored(_) | Outcome::Rejected(_)) => panic!("{event}: {other:?}"),
+        other @ (Outcome::Created(_) | Outcome::Ignored(_) | Outcome::Rejected(_)) => panic!("{event}: {other:?}"),
     }
 }
 
@@ -106,17 +106,17 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
     // Each batch makes one change to each of `BATCH_LEN` instances. The first batch creates them.
     let events = std::iter::once(None).chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
     for (batch, event) in events.take(MAX_KEYS_LEN / BATCH_LEN).enumerate() {
-        let line = |id| BatchLine {
+        let line = |id| Mutation {
             machine: "lifecycle".to_owned(),
             id: format!("other-{id}"),
             event: event.map(str::to_owned),
             key: Some(format!("{batch}-{id}")),
-            ..BatchLine::default()
+            ..Mutation::default()
         };
         let lines: Vec<_> = (0..BATCH_LEN).map(line).collect();
         for answer in client.propose_all(&lines).await.expect("a quorum is there") {
             let applied =
-                matches!(answer, BatchAnswer::Outcome(LineOutcome::Created(_) | LineOutcome::Committed(_)));
+                matches!(answer, BatchAnswer::Outcome(Outcome::Created(_) | Outcome::Committed(_)));
             assert!(applied, "{answer:?}");
         }
     }

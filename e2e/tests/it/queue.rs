@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_api::history::HistoryKind;
 use quorate_api::instance::CreateInstance;
-use quorate_api::outcome::{Creation, Outcome};
+use quorate_api::outcome::Outcome;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::{Take, TakeOutcome, Taken};
 use quorate_client::{Client, DefinitionFormat, RequestId, WriteOptions};
@@ -67,7 +67,7 @@ async fn three_workers_finish_every_job_once_although_one_of_them_and_the_leader
         let context = context.as_object().cloned();
         let create = CreateInstance { id: Some(format!("{number:03}")), context };
         let created = client.create("job", &create, &once()).await.expect("a quorum is there");
-        assert!(matches!(created, Creation::Created(_)), "{created:?}");
+        assert!(matches!(created, Outcome::Created(_)), "{created:?}");
         if number == JOBS / 2 {
             let leader = cluster.leader().expect("a node leads");
             cluster.kill(leader).and_then(|()| cluster.run(leader)).expect("it starts again");

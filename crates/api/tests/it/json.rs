@@ -4,7 +4,7 @@ use quorate_api::cluster::{ClusterStatus, Health, SessionOpened};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, Instance, ListPage};
-use quorate_api::outcome::{Answer, Creation};
+use quorate_api::outcome::{Outcome, Answer};
 use quorate_api::problem::{Problem, ProblemCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,11 +50,11 @@ fn explained_steps() {
 
 #[test]
 fn creations() {
-    check::<Creation>(
+    check::<Outcome>(
         r#"{"outcome":"created","machine":"job","id":"42","version":3,"state":"Init","revision":1,
             "index":7,"term":1}"#,
     );
-    check::<Creation>(
+    check::<Outcome>(
         r#"{"outcome":"rejected","code":"already_exists","detail":"job/42 exists","state":"Running",
             "allowed":["fail","stop"],"revision":2,"index":8,"term":1}"#,
     );

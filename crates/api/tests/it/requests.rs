@@ -68,3 +68,17 @@ fn the_session_header_reads_and_writes_one_form() {
     }
     assert!(parse_session("+00102030405060708090a0b0c0d0e0f").is_err());
 }
+
+/// Ignoring a step's key would let a client believe that the step is deduplicated.
+#[test]
+fn transaction_steps_cannot_have_request_ids() {
+    let parse = |extra: &str| {
+        let body = format!(r#"{{"steps":[{{"machine":"job","id":"1"{extra}}}]}}"#);
+        serde_json::from_str::<quorate_api::transaction::Transaction>(&body)
+    };
+    assert!(parse("").is_ok());
+    for extra in [r#","key":"k""#, r#","request":"r""#] {
+        let error = parse(extra).expect_err("the step has a request id").to_string();
+        assert!(error.starts_with("a transaction step cannot have `key` or `request`"), "{error}");
+    }
+}

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::instance::{CreateInstance, InstanceSummary};
 use quorate_api::meaning::Exit;
-use quorate_api::outcome::{Creation, Rejection, RejectionCode};
+use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
 use quorate_client::ListQuery;
 
 use crate::args::Repetition;
@@ -44,7 +44,7 @@ pub(crate) async fn create(
         context.output.value(&creation).map_err(Failure::after_the_answer)?;
     }
     match &creation {
-        Creation::Created(created) if context.output.is_table() => {
+        Outcome::Created(created) if context.output.is_table() => {
             let row = vec![
                 format!("{}/{}", created.machine, created.id),
                 created.state.clone(),
@@ -54,8 +54,8 @@ pub(crate) async fn create(
             let shown = context.output.table(&["INSTANCE", "STATE", "REVISION", "ENTRY"], vec![row]);
             shown.map_err(Failure::after_the_answer)?;
         }
-        Creation::Created(_) => {}
-        Creation::Rejected(rejection) => {
+        Outcome::Created(_) | Outcome::Committed(_) | Outcome::Ignored(_) => {}
+        Outcome::Rejected(rejection) => {
             if context.output.is_table() {
                 tell_rejection(context, rejection)?;
             }

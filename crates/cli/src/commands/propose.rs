@@ -125,6 +125,7 @@ fn tell(context: &mut Context, answer: &Answer) -> Result<(), Failure> {
             ];
             context.output.table(&["OUTCOME", "EVENT", "STATE", "REVISION", "ENTRY"], vec![row])
         }
+        Outcome::Created(_) => Ok(()),
         Outcome::Rejected(rejection) => tell_rejection(context, rejection),
     }
 }

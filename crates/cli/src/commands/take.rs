@@ -2,7 +2,9 @@
 
 use quorate_api::meaning::Exit;
 use quorate_api::take::{Deletion, Take, TakeOutcome};
-use quorate_api::transaction::{StepOutcome, Transaction, TransactionOutcome, TransactionStep};
+use quorate_api::transaction::{Transaction, TransactionOutcome};
+use quorate_api::batch::Mutation;
+use quorate_api::outcome::Outcome;
 use quorate_client::WriteOptions;
 
 use crate::args::{DeleteArgs, Repetition, TakeArgs, TransactArgs};
@@ -76,7 +78,7 @@ pub(crate) async fn transact(context: &mut Context, arguments: TransactArgs) -> 
         TransactionOutcome::Rejected { step, rejection } => {
             let place = step.and_then(|step| usize::try_from(step).ok());
             let failed = place.and_then(|place| Some((place + 1, transaction.steps.get(place)?)));
-            let hint = failed.map(|(number, TransactionStep { machine, id, .. })| {
+            let hint = failed.map(|(number, Mutation { machine, id, .. })| {
                 format!("step {number}, {machine}/{id}, was not possible, so nothing has happened")
             });
             say_rejected(rejection, hint);
@@ -90,11 +92,12 @@ fn with_key(failure: Failure, key: &str) -> Failure {
     if failure.exit == Exit::Unknown { failure.hint(Repetition::advice(key)) } else { failure }
 }
 
-fn step_row((step, outcome): (&TransactionStep, &StepOutcome)) -> Vec<String> {
+fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
     let (what, state, revision) = match outcome {
-        StepOutcome::Created(created) => ("created", &created.state, created.revision),
-        StepOutcome::Committed(committed) => ("committed", &committed.to, committed.revision),
-        StepOutcome::Ignored(ignored) => ("ignored", &ignored.state, ignored.revision),
+        Outcome::Created(created) => ("created", &created.state, created.revision),
+        Outcome::Committed(committed) => ("committed", &committed.to, committed.revision),
+        Outcome::Ignored(ignored) => ("ignored", &ignored.state, ignored.revision),
+        Outcome::Rejected(_) => return vec![format!("{}/{}", step.machine, step.id), "rejected".to_owned()],
     };
     vec![format!("{}/{}", step.machine, step.id), what.to_owned(), state.clone(), revision.to_string()]
 }

@@ -4,7 +4,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::{BatchAnswer, BatchLine, LineOutcome};
+use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::outcome::Outcome;
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
 use quorate_api::meaning::Exit;
@@ -43,14 +44,14 @@ pub(crate) struct Pulse {
 
 impl Session {
     /// Builds the request that creates the instance for `row`. `acknowledged`: the sequence number up to which the cluster may drop stored replies.
-    pub(crate) fn creation(&self, row: &Row, acknowledged: u64) -> BatchLine {
+    pub(crate) fn creation(&self, row: &Row, acknowledged: u64) -> Mutation {
         self.line(row, 2 * row.number - 1, acknowledged)
     }
 
     /// Builds the request that proposes `row`. It moves the proposal out of `row.propose`, which is empty afterwards.
-    pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> BatchLine {
+    pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> Mutation {
         let Propose { event, to, data, expect, force: _ } = std::mem::take(&mut row.propose);
-        BatchLine { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
+        Mutation { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
     }
 
     /// Sends the requests in `lines` as a batch, and retries until the cluster has answered all of them. `rows` holds the imported row for each
@@ -58,8 +59,8 @@ impl Session {
     pub(crate) async fn answer(
         &self,
         rows: &[Row],
-        mut lines: Vec<BatchLine>,
-    ) -> Result<Vec<Option<LineOutcome>>, Failure> {
+        mut lines: Vec<Mutation>,
+    ) -> Result<Vec<Option<Outcome>>, Failure> {
         let mut outcomes = vec![None; lines.len()];
         let mut places: Vec<usize> = (0..lines.len()).collect();
         loop {
@@ -131,10 +132,10 @@ impl Session {
         })
     }
 
-    fn line(&self, row: &Row, sequence: u64, acknowledged: u64) -> BatchLine {
+    fn line(&self, row: &Row, sequence: u64, acknowledged: u64) -> Mutation {
         let request = SessionRequest { session: self.id, sequence, acknowledged };
         let (machine, id, request) = (self.machine.clone(), row.id.clone(), Some(request.to_string()));
-        BatchLine { machine, id, request, ..BatchLine::default() }
+        Mutation { machine, id, request, ..Mutation::default() }
     }
 
     /// Retries `call` until the cluster replies. Returns `None` if an earlier import sent the same request and the cluster no longer stores the reply.
@@ -235,7 +236,7 @@ mod tests {
         first: &'static str,
         later: &'static str,
         patience: Duration,
-    ) -> Result<Vec<Option<LineOutcome>>, Failure> {
+    ) -> Result<Vec<Option<Outcome>>, Failure> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
         tokio::spawn(async move {

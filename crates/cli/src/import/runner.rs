@@ -11,9 +11,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::batch::LineOutcome;
 use quorate_api::meaning::Exit;
-use quorate_api::outcome::RejectionCode;
+use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
 
@@ -53,7 +52,7 @@ pub(crate) struct Runner<'a> {
 }
 
 /// The rows of an answered batch and their outcomes, in the same order; see [`Session::answer`].
-type AnsweredBatch = (Vec<Row>, Vec<Option<LineOutcome>>);
+type AnsweredBatch = (Vec<Row>, Vec<Option<Outcome>>);
 
 impl<'a> Runner<'a> {
     pub(crate) fn new(
@@ -154,14 +153,14 @@ impl<'a> Runner<'a> {
     }
 
     /// Records the outcome of a request for one row of the imported file. Then queues the next request for the same instance, if there is one.
-    fn settle(&mut self, mut row: Row, outcome: Option<LineOutcome>) -> Result<(), Failure> {
+    fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), Failure> {
         let lane = self.lanes.get_mut(&row.id).expect("each row in flight has a lane");
         let is_refused =
-            matches!(&outcome, Some(LineOutcome::Rejected(why)) if why.code != RejectionCode::AlreadyExists);
+            matches!(&outcome, Some(Outcome::Rejected(why)) if why.code != RejectionCode::AlreadyExists);
         if std::mem::take(&mut row.creates) && !is_refused {
             // A repeated import gets the stored reply `Created` again. Count the instance as new only if it was created after this import began.
             match outcome {
-                Some(LineOutcome::Created(created)) if created.index > self.begun_at => {
+                Some(Outcome::Created(created)) if created.index > self.begun_at => {
                     self.counts.created += 1
                 }
                 Some(_) | None => self.counts.existed += 1,
@@ -180,18 +179,18 @@ impl<'a> Runner<'a> {
     }
 
     /// Adds the outcome of one imported row to `counts`. If the cluster rejected the row, returns the reason.
-    fn count(&mut self, outcome: Option<LineOutcome>) -> Result<Option<(&'static str, String)>, Failure> {
+    fn count(&mut self, outcome: Option<Outcome>) -> Result<Option<(&'static str, String)>, Failure> {
         let counts = &mut *self.counts;
         let (count, index, reason) = match outcome {
             None => (&mut counts.answered_earlier, None, None),
-            Some(LineOutcome::Committed(committed)) => (&mut counts.committed, Some(committed.index), None),
-            Some(LineOutcome::Ignored(ignored)) => (&mut counts.ignored, Some(ignored.index), None),
-            Some(LineOutcome::Rejected(rejection)) => {
+            Some(Outcome::Committed(committed)) => (&mut counts.committed, Some(committed.index), None),
+            Some(Outcome::Ignored(ignored)) => (&mut counts.ignored, Some(ignored.index), None),
+            Some(Outcome::Rejected(rejection)) => {
                 let code = rejection.code.as_str();
                 *counts.rejected_by_code.entry(code.to_owned()).or_default() += 1;
                 (&mut counts.rejected, rejection.index, Some((code, rejection.detail)))
             }
-            Some(LineOutcome::Created(_)) => {
+            Some(Outcome::Created(_)) => {
                 return Err(Failure::new(Exit::Error, "the cluster answered a proposal with a creation"));
             }
         };

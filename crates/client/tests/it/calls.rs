@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_api::batch::{BatchAnswer, BatchLine};
-use quorate_api::feed::EventFilter;
+use quorate_api::batch::{BatchAnswer, Mutation};
 use quorate_api::outcome::Outcome;
+use quorate_api::feed::EventFilter;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{
@@ -63,6 +63,7 @@ async fn check(deeds: Vec<Deed>, with_key: bool, expected: &str, requests: usize
     let result = client.propose("m", "a/ü", &start, &options).await;
     let word = match &result {
         Ok(answer) => match answer.outcome {
+            Outcome::Created(_) => "created",
             Outcome::Committed(_) => "committed",
             Outcome::Ignored(_) => "ignored",
             Outcome::Rejected(_) => "rejected",
@@ -418,12 +419,12 @@ async fn a_key_that_cannot_be_sent_is_refused_before_anything_leaves() {
 /// If the client retried a batch, a proposal in it without an idempotency key could be applied twice.
 #[tokio::test]
 async fn a_batch_is_sent_again_only_if_each_line_has_a_key() {
-    let line = |key: Option<&str>| BatchLine {
+    let line = |key: Option<&str>| Mutation {
         machine: "m".to_owned(),
         id: "a".to_owned(),
         event: Some("start".to_owned()),
         key: key.map(str::to_owned),
-        ..BatchLine::default()
+        ..Mutation::default()
     };
     let committed = |line: u64| format!("{{\"line\":{line},{}\n", COMMITTED[1..].replace('\n', ""));
     for (key, requests) in [(Some("k2"), 2), (None, 1)] {
@@ -433,7 +434,7 @@ async fn a_batch_is_sent_again_only_if_each_line_has_a_key() {
     }
     // After a cut, the line without a key is not sent again, and the next line of its instance must not overtake it.
     let fake = Fake::start(vec![says(200, &committed(1)), says(200, &committed(1))]).await;
-    let other = BatchLine { id: "b".to_owned(), ..line(Some("k4")) };
+    let other = Mutation { id: "b".to_owned(), ..line(Some("k4")) };
     let told = client(&[&fake]).propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other]).await;
     let fates = told.expect("some lines have a response").into_iter().map(|answer| match answer {
         BatchAnswer::Outcome(_) => WasApplied::Yes,
@@ -561,7 +562,7 @@ async fn a_pipeline_sends_waiting_lines_together_and_gives_each_its_own_answer()
     let fake = Fake::start(vec![Deed::Keep(answers)]).await;
     let pipeline = client(&[&fake]).pipeline();
     let (one, other) =
-        tokio::join!(pipeline.submit(BatchLine::default()), pipeline.submit(BatchLine::default()));
+        tokio::join!(pipeline.submit(Mutation::default()), pipeline.submit(Mutation::default()));
     assert!(one.is_ok() && matches!(other, Err(ClientError::Unknown { .. })), "{one:?} {other:?}");
 }
 

@@ -115,7 +115,6 @@ fn restart(registry: &Registry) -> Result<()> {
 async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     let node = Node::builder(dir).start(Registry::new()).await?;
     node.ready().await?;
-    node.wait(|status| status.feature_level >= u64::from(quorate_machine::CONTEXT_LEVEL)).await?;
     let now_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
     // Use an absolute deadline, so that the timeouts of all state machine instances expire together.
     let deadline_ms = now_ms + PREPARATION_MS;

@@ -10,7 +10,6 @@ use crate::check_error::{CheckError, at_most};
 use crate::definition::BUILT_IN;
 use crate::expression::MAX_EXPRESSION_BYTES;
 use crate::hash::Hash;
-use crate::levels::{CONTEXT_LEVEL, FEED_LEVEL};
 use crate::names::{MAX_ID_BYTES, check_id, check_name};
 use crate::principals::{self, AccessChange, PublicKey, Requester};
 use crate::signed::SignedProposal;
@@ -43,20 +42,18 @@ pub enum Command {
         machine: String,
         /// The instance's id.
         id: String,
-        /// The context values that differ from the defaults: a JSON object of at most [`MAX_DATA_BYTES`] bytes. It needs the feature level
-        /// [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+        /// The context values that differ from the defaults: a JSON object of at most [`MAX_DATA_BYTES`] bytes.
         context: Option<String>,
     },
     /// Proposes a transition.
     Propose(Proposal),
-    /// Proposes a transition that a principal has signed. It needs the feature level `PRINCIPALS_LEVEL`.
+    /// Proposes a transition that a principal has signed.
     Signed(SignedProposal),
-    /// Proposes an event to the oldest instance in a state. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// Proposes an event to the oldest instance in a state.
     Take(Take),
-    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`](crate::MAX_TRANSACTION_STEPS) steps and 1 MiB. It needs
-    /// the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`](crate::MAX_TRANSACTION_STEPS) steps and 1 MiB.
     Transact(Vec<Command>),
-    /// Deletes an instance with its history. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// Deletes an instance with its history.
     Delete {
         /// The machine's name.
         machine: String,
@@ -65,19 +62,19 @@ pub enum Command {
         /// Whether to delete the instance even if its state is not final.
         force: bool,
     },
-    /// Deletes a machine without instances, with all its versions. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// Deletes a machine without instances, with all its versions.
     Drop {
         /// The machine's name.
         machine: String,
     },
-    /// Moves some instances of older versions to the newest version. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// Moves some instances of older versions to the newest version.
     Migrate {
         /// The machine's name.
         machine: String,
         /// The cursor at which the previous `Migrate` command stopped; see [`Migrated::next`](crate::Migrated::next).
         after: Option<String>,
     },
-    /// Changes the table of principals unconditionally, for a program that embeds the registry. The cluster must have the feature level [`PRINCIPALS_LEVEL`](crate::PRINCIPALS_LEVEL).
+    /// Changes the table of principals unconditionally, for a program that embeds the registry.
     Access(AccessChange),
     /// Changes the table of principals for a caller of the server. The change is refused if, when it is applied, the caller is no longer an
     /// operator, or if it would lock out the caller or all operators.
@@ -87,7 +84,7 @@ pub enum Command {
         /// The caller, as the node that took the request has authenticated it.
         requester: Requester,
     },
-    /// Changes a webhook. It needs the feature level [`FEED_LEVEL`](crate::FEED_LEVEL).
+    /// Changes a webhook.
     Webhook {
         /// The name of the webhook.
         name: String,
@@ -138,7 +135,7 @@ pub enum Wish {
     /// The name of a target state. The instance gets an event that leads from its current state to the target state. If several events do, they are
     /// tried in the order of their names, and the first one that succeeds is used.
     State(String),
-    /// A target state that is set even if no transition leads there. It needs the feature level [`CONTEXT_LEVEL`](crate::CONTEXT_LEVEL).
+    /// A target state that is set even if no transition leads there.
     Force(String),
 }
 
@@ -173,27 +170,6 @@ impl Command {
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
         }
-    }
-}
-
-impl Command {
-    /// Returns the feature level that the cluster needs for this command.
-    /// For `Define`, `Signed` and `Access` it returns the lowest level, 1, because the code that applies these commands checks the level itself.
-    pub(crate) fn level(&self) -> u16 {
-        let is_new = match self {
-            Command::Create { context, .. } => context.is_some(),
-            Command::Propose(proposal) => matches!(proposal.wish, Wish::Force(_)),
-            Command::Take(_)
-            | Command::Transact(_)
-            | Command::Delete { .. }
-            | Command::Drop { .. }
-            | Command::Migrate { .. } => true,
-            Command::Webhook { .. } => return FEED_LEVEL,
-            Command::Define { .. } | Command::Signed(_) | Command::Access(_) | Command::AccessBy { .. } => {
-                false
-            }
-        };
-        if is_new { CONTEXT_LEVEL } else { 1 }
     }
 }
 

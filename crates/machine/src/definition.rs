@@ -15,7 +15,6 @@ use crate::fields::Field;
 use crate::format::Format;
 use crate::hash::Hash;
 use crate::json;
-use crate::levels::CONTEXT_LEVEL;
 use crate::validate;
 
 /// The name of the built-in machine.
@@ -196,27 +195,6 @@ impl Definition {
             migration: draft.migration.clone(),
             events: events.into_iter().map(Arc::from).collect(),
         }
-    }
-
-    /// The feature level that the cluster needs for this definition.
-    pub fn level(&self) -> u16 {
-        let is_plain = |transition: &Transition| {
-            let Transition { target: _, guard, assign, roles, reenter } = transition;
-            guard.is_none() && assign.is_empty() && roles.is_empty() && !reenter
-        };
-        let is_old = |(_, reaction): &(u16, Reaction)| match reaction {
-            Reaction::Ignore => true,
-            Reaction::Go(all) => all.len() == 1 && all.iter().all(is_plain),
-        };
-        let old_state = |state: &State| {
-            state.timeout.is_none() && state.limit.is_none() && state.reactions.iter().all(is_old)
-        };
-        let is_old = self.context.is_empty()
-            && self.payloads.is_empty()
-            && self.common.is_empty()
-            && self.migration.is_none()
-            && self.states.iter().all(old_state);
-        if is_old { 1 } else { CONTEXT_LEVEL }
     }
 
     /// The declared context fields, which hold the data of each instance.

@@ -10,7 +10,6 @@ use quorate_replica::state_machine::{Context, DecodeError};
 
 use crate::definition::Definition;
 use crate::instance::{Cause, Instance, Move, Stamp, put_stamp, record, take_stamp};
-use crate::levels::FEED_LEVEL;
 use crate::wire::{fail, put_bytes, put_varint, take_text, take_varint};
 
 /// One change of an instance or a machine, as the feed stores it. A clone is cheap.
@@ -76,9 +75,9 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// Starts the feed at the first log entry whose feature level is at least `FEED_LEVEL`.
+    /// Starts the feed at the first log entry.
     pub(crate) fn begin(&mut self, context: &Context) {
-        if self.gone.is_none() && context.level >= FEED_LEVEL {
+        if self.gone.is_none() {
             self.gone = Some(Place { index: context.entry.index.0, sub: 0 });
             self.birth_ms = context.timestamp_ms;
         }

@@ -28,7 +28,6 @@ mod hash;
 mod instance;
 mod json;
 mod keys;
-mod levels;
 mod limits;
 mod lint;
 mod machine;
@@ -74,7 +73,6 @@ pub use fire::{Decision, Subject, fire};
 pub use format::Format;
 pub use hash::Hash;
 pub use instance::Step;
-pub use levels::{CONTEXT_LEVEL, FEED_LEVEL, MAX_FEATURE_LEVEL, PRINCIPALS_LEVEL};
 pub use limits::Limits;
 pub use meter::Meter;
 pub use names::{MAX_ID_BYTES, MAX_NAME_BYTES, check_id, check_name};
@@ -87,7 +85,7 @@ pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;
 pub use reason::{Reason, ValueOf};
-pub use registry::Registry;
+pub use registry::{MAX_FEATURE_LEVEL, Registry};
 pub use reply::{
     DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply, Transacted,
 };

@@ -4,7 +4,6 @@ use quorate_replica::state_machine::Context;
 
 use crate::command::Proposal;
 use crate::instance::{Extra, Stamp};
-use crate::levels::PRINCIPALS_LEVEL;
 use crate::meter::Meter;
 use crate::reason::Reason;
 use crate::registry::{Registry, reject};
@@ -20,8 +19,7 @@ impl Registry {
         meter: &Meter,
     ) -> Reply {
         let statement = match signed.read() {
-            Ok(statement) if context.level >= PRINCIPALS_LEVEL => statement,
-            Ok(_) => return reject(context, Reason::Malformed, None),
+            Ok(statement) => statement,
             Err(error) => return reject(context, Reason::invalid(&error), None),
         };
         let public_key = match self.examine(context, &signed, &statement) {

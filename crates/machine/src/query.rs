@@ -377,7 +377,7 @@ impl Registry {
         (later - before) as u64
     }
 
-    /// The position of the newest event. `None` if the feature level of the cluster is lower than [`FEED_LEVEL`](crate::FEED_LEVEL).
+    /// The position of the newest event. `None` until the first command is applied.
     pub fn feed_end(&self) -> Option<Place> {
         self.feed.end()
     }

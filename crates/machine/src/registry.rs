@@ -19,7 +19,6 @@ use crate::fire::{
 };
 use crate::hash::Hash;
 use crate::instance::{Cause, Extra, Instance, Stamp, Step};
-use crate::levels::{CONTEXT_LEVEL, MAX_FEATURE_LEVEL, PRINCIPALS_LEVEL};
 use crate::limits::Limits;
 use crate::machine::Machine;
 use crate::meter::{Meter, WRITE_COST};
@@ -31,6 +30,11 @@ use crate::snapshot;
 use crate::suggest::did_you_mean;
 use crate::table_outcome::TableOutcome;
 use crate::webhooks::{WebhookChange, Webhooks};
+
+/// The highest feature level that this release of the registry supports.
+///
+/// A release that adds a command or changes the effect of one must raise it, and must keep the old behavior while the cluster's level is lower.
+pub const MAX_FEATURE_LEVEL: u16 = 1;
 
 /// All definitions and instances. It always has the built-in machine `lifecycle`.
 ///
@@ -95,12 +99,7 @@ impl Registry {
         let (outcome, machine, version) = match examine(canonical_json, hash) {
             Ok(definition) => {
                 let (name, version) = (definition.name().to_owned(), definition.version());
-                let outcome = if definition.level() > context.level {
-                    // The definition needs a higher feature level than the cluster has. Refuse it, as nodes of an older release would.
-                    DefineOutcome::Invalid
-                } else {
-                    self.outcome_of(&definition)
-                };
+                let outcome = self.outcome_of(&definition);
                 if outcome == DefineOutcome::New {
                     self.feed.tell_machine(&definition, Kind::Defined, Stamp::new(context, None));
                     self.put(Arc::new(definition));
@@ -248,11 +247,6 @@ impl Registry {
         let (from, revision, version) = self.change(machine, id, meter, |instance, limits| {
             let from = instance.state;
             instance.go(cause, step, stamp, limits);
-            if context.level < CONTEXT_LEVEL {
-                // Below the feature level `CONTEXT_LEVEL`, snapshots do not store `since_ms`, and a restore sets it to the time of the last
-                // transition. Set the same time here, so that a restored node has the same state as the other nodes.
-                (instance.since_ms, instance.timer_ms) = (context.timestamp_ms, context.timestamp_ms);
-            }
             (from, instance.revision, instance.version)
         });
         let definition = &self.machines[machine].versions[&version];
@@ -409,7 +403,7 @@ impl Registry {
         change: Option<AccessChange>,
         requester: Option<&Requester>,
     ) -> Reply {
-        let outcome = match change.filter(|_| context.level >= PRINCIPALS_LEVEL) {
+        let outcome = match change {
             Some(change) => match requester.and_then(|requester| self.principals.refusal(&change, requester))
             {
                 Some(refusal) => refusal,
@@ -511,8 +505,6 @@ impl Registry {
         let checked = if matches!(command, Command::Signed(_)) { Ok(()) } else { command.check() };
         let refusal = checked.err().map(|error| Reason::invalid(&error));
         let meter = &Meter::default();
-        // Every node refuses a command above the cluster's feature level, because nodes of an older release could not read it.
-        let refusal = refusal.or((command.level() > context.level).then_some(Reason::Malformed));
         match (command, refusal) {
             (Command::Define { canonical_json, hash }, None) => self.define(context, &canonical_json, hash),
             (Command::Define { hash, .. }, Some(_)) => Reply::Defined(Defined {
@@ -588,9 +580,6 @@ impl StateMachine for Registry {
 
     /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few thousand pointers for a million instances. A chunk
     /// or an instance is copied only if it changes before the snapshot is written.
-    ///
-    /// Older releases can read the snapshot, although this method ignores the cluster's feature level. Newer parts of the state, such as principals,
-    /// stay empty until the cluster reaches the level that introduces them.
     fn snapshot(&self, _level: u16) -> Snapshot {
         let copy = Registry {
             limits: self.limits.clone(),

@@ -100,27 +100,6 @@ pub(crate) struct AppState {
 }
 
 impl App {
-    /// Fails if the cluster's feature level is below `needed`. Waits briefly first, because the level of a new cluster rises soon after its start.
-    pub(crate) async fn needs_level(&self, what: &str, needed: u16) -> Result<(), Failure> {
-        let is_reached = |level: u64| level >= u64::from(needed);
-        if !is_reached(self.node.inspect(|status| status.feature_level)) {
-            let _ =
-                within(Some(LEVEL_PATIENCE), self.node.wait(|status| is_reached(status.feature_level))).await;
-        }
-        let level = self.node.inspect(|status| status.feature_level);
-        if is_reached(level) {
-            return Ok(());
-        }
-        if level == 0 {
-            return Err(Failure::read(&ReadError::NoLeader { leader: None }));
-        }
-        Err(Failure::new(
-            ProblemCode::Refused,
-            format!("{what} feature level {needed}, and the cluster has {level}"),
-            "the level rises by itself when all nodes run this version: `GET /v1/cluster` shows their versions",
-        ))
-    }
-
     pub(crate) fn new(node: Node<Registry>, config: &ServerConfig) -> App {
         let app = App(Arc::new(AppState {
             telemetry: Arc::new(Telemetry::new(&node)),
@@ -359,8 +338,6 @@ pub(crate) async fn within<T>(timeout: Option<Duration>, work: impl Future<Outpu
     }
 }
 
-/// How long a request waits for the cluster to reach the required feature level.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

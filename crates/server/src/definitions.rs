@@ -9,7 +9,7 @@ use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList}
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::{
-    BUILT_IN, CONTEXT_LEVEL, Checked, Command, DefineOutcome, Defined, Definition, Format, Registry, Reply,
+    BUILT_IN, Checked, Command, DefineOutcome, Defined, Definition, Format, Registry, Reply,
 };
 
 use crate::app::App;
@@ -46,7 +46,6 @@ pub(crate) async fn apply(app: App, call: Call) -> Result<Response, Failure> {
         let what = format!("the machine {BUILT_IN} is built in, so it has no further versions");
         return Err(Failure::new(ProblemCode::Refused, what, "choose another name for your machine"));
     }
-    app.needs_level("this definition needs", definition.level()).await?;
     let command =
         Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() };
     let proposed =
@@ -102,7 +101,6 @@ pub(crate) async fn get(app: App, call: Call) -> Result<Response, Failure> {
 pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let machine = call.path("machine");
-    app.needs_level("the deletion of a machine needs", CONTEXT_LEVEL).await?;
     let command = Command::Drop { machine: machine.clone() };
     let deletion = match app.decide(&call, call.write_headers()?, &machine, command, false).await? {
         Err(rejection) => Deletion::Rejected(rejection),

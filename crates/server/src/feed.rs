@@ -7,7 +7,7 @@
 use quorate::ReadError;
 use quorate_api::feed::{Event, EventFilter, Place, Position};
 use quorate_api::problem::WasApplied;
-use quorate_machine::{Command, FEED_LEVEL, FeedEvent, FeedPage, Hash, QueryError, Registry, WebhookChange};
+use quorate_machine::{Command, FeedEvent, FeedPage, Hash, QueryError, Registry, WebhookChange};
 use tokio::sync::mpsc;
 
 use crate::app::App;
@@ -128,7 +128,6 @@ impl App {
 
     /// Validates a feed position from a client and returns its `Place`. Without a position, returns the current end of the feed.
     pub(crate) async fn place(&self, from: Option<Position>) -> Result<Place, Failure> {
-        self.needs_level("the feed needs", FEED_LEVEL).await?;
         let read = async || {
             let ends = self.node.read(|registry: &Registry| registry.feed_start().zip(registry.feed_end()));
             ends.await.map_err(|error| Failure::read(&error))
@@ -136,7 +135,7 @@ impl App {
         let (start, end) = match read().await? {
             Some(ends) => ends,
             None => {
-                // The feed has not started yet. Any command applied at feature level `FEED_LEVEL` starts it, so propose a command without effect.
+                // The feed has not started yet. Any command starts it, so propose a command without effect.
                 self.node
                     .propose(command_without_effect())
                     .await

@@ -5,7 +5,7 @@ use quorate::{Proposed, RequestId};
 use quorate_api::instance::{CreateInstance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::signed::to_hex;
-use quorate_machine::{CONTEXT_LEVEL, Command, Filter, Hash, Reply};
+use quorate_machine::{Command, Filter, Hash, Reply};
 
 use crate::app::App;
 use crate::call::{Call, write_cursor};
@@ -18,9 +18,6 @@ pub(crate) async fn create(app: App, call: Call) -> Result<Response, Failure> {
     let headers = call.write_headers()?;
     let CreateInstance { id, context } = call.json()?;
     let context = context.filter(|context| !context.is_empty());
-    if context.is_some() {
-        app.needs_level("a context needs", CONTEXT_LEVEL).await?;
-    }
     let context = context.map(|context| serde_json::Value::Object(context).to_string());
     let machine = call.path("machine");
     let id = match id {

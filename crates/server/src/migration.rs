@@ -2,7 +2,7 @@
 
 use axum_core::response::Response;
 use quorate_api::migration::{MigrationBatch, MigrationFailure};
-use quorate_machine::{CONTEXT_LEVEL, Command, Migrated, QueryError, Reason, Rejected, Reply};
+use quorate_machine::{Command, Migrated, QueryError, Reason, Rejected, Reply};
 
 use crate::app::App;
 use crate::call::{Call, write_cursor};
@@ -21,7 +21,6 @@ pub(crate) async fn migrate(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["cursor", "timeout"])?;
     call.no_body()?;
     let (machine, after) = (call.path("machine"), call.cursor()?);
-    app.needs_level("a migration needs", CONTEXT_LEVEL).await?;
     let command = Command::Migrate { machine, after };
     // A `MigrationBatch` has no `outcome` that could report a rejection, so every rejection is an error response.
     translate::check(&command)?.map_err(|rejection| {

@@ -5,7 +5,7 @@ use quorate_api::access::{AddPrincipal, Grant, PrincipalChanged, PrincipalList, 
 use quorate_api::problem::ProblemCode;
 use quorate_api::signed::{AddKey, from_hex, to_hex};
 use quorate_machine::{
-    AccessChange, Command, Hash, PRINCIPALS_LEVEL, Principal, PublicKey, Reply, Requester, TableOutcome,
+    AccessChange, Command, Hash, Principal, PublicKey, Reply, Requester, TableOutcome,
 };
 
 use crate::access::in_force;
@@ -113,7 +113,6 @@ async fn submit(app: &App, call: &Call, name: String, change: AccessChange) -> R
     let command = Command::AccessBy { change, requester: requester(app, call) };
     translate::check(&command)?
         .map_err(|rejection| Failure::invalid_argument(rejection.detail, "send less"))?;
-    app.needs_level("principals need", PRINCIPALS_LEVEL).await?;
     let proposed = app.propose(call.write_headers()?, command, false, call.timeout()?).await;
     let Reply::Table(changed) = proposed.map_err(|error| Failure::propose(&error))?.reply else {
         return Err(translate::strange_reply());

@@ -5,7 +5,7 @@ use quorate::Proposed;
 use quorate_api::access::roles_for;
 use quorate_api::header::QUORATE_SIGNATURE;
 use quorate_api::outcome::{Answer, Outcome};
-use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply, Wish};
+use quorate_machine::{Command, Proposal, Reply, Wish};
 
 use crate::app::App;
 use crate::call::Call;
@@ -25,7 +25,6 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
                 call.needs_operator(&machine, "sets a state by force")?;
                 let reason = proposal.data.as_deref().filter(|data| *data != r#"{"reason":""}"#);
                 call.needs_reason(reason)?;
-                Box::pin(app.needs_level("setting a state by force needs", CONTEXT_LEVEL)).await?;
             }
             let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
             Command::Propose(Proposal { roles, ..proposal })

@@ -8,7 +8,7 @@ use quorate::{Proposed, RequestId, Stale};
 use quorate_api::access::roles_for;
 use quorate_api::header::QUORATE_AGE_MS;
 use quorate_api::take::{Deletion, TakeOutcome, Taken};
-use quorate_machine::{CONTEXT_LEVEL, Command, Hash, Registry, Reply, Take, TakenReply};
+use quorate_machine::{Command, Hash, Registry, Reply, Take, TakenReply};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
@@ -25,7 +25,6 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let until = Instant::now() + wait;
     let machine = call.path("machine");
     let quorate_api::take::Take { state, event, condition, data } = call.json()?;
-    app.needs_level("a take needs", CONTEXT_LEVEL).await?;
     let data = data.map(|data| serde_json::Value::Object(data).to_string());
     let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
     let take = Take { machine: machine.clone(), state, event, condition, data, roles };
@@ -153,7 +152,6 @@ pub(crate) async fn delete(app: App, call: Call) -> Result<Response, Failure> {
         call.needs_operator(&machine, "deletes an instance by force")?;
         call.needs_reason(call.text("reason"))?;
     }
-    app.needs_level("a deletion needs", CONTEXT_LEVEL).await?;
     let command = Command::Delete { machine: machine.clone(), id: id.clone(), force };
     let deletion = match app.decide(&call, call.write_headers()?, &machine, command, false).await? {
         Err(rejection) => Deletion::Rejected(rejection),

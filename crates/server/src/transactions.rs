@@ -10,7 +10,7 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::proposal::Propose;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
-use quorate_machine::{CONTEXT_LEVEL, Command, Proposal, Reply, Transacted};
+use quorate_machine::{Command, Proposal, Reply, Transacted};
 
 use crate::app::App;
 use crate::call::Call;
@@ -22,7 +22,6 @@ use crate::translate;
 pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     call.allow(&["timeout"])?;
     let Transaction { steps } = call.json()?;
-    app.needs_level("a transaction needs", CONTEXT_LEVEL).await?;
     let steps =
         steps.into_iter().map(|step| command(call.caller.as_ref(), step)).collect::<Result<Vec<_>, _>>()?;
     let command = Command::Transact(steps);

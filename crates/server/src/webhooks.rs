@@ -18,7 +18,7 @@ use quorate_api::signed::to_hex;
 use quorate_api::webhooks::{SetWebhook, WebhookChanged, WebhookList, WebhookState, WebhookStatus};
 use quorate_client::{Breaker, BreakerPolicy, Jitter, RetryPolicy};
 use quorate_machine::{
-    Command, FEED_LEVEL, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Place, Registry, Reply, TableChanged,
+    Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Place, Registry, Reply, TableChanged,
     TableOutcome, Webhook, WebhookChange,
 };
 use quorate_tls::ClientTls;
@@ -72,7 +72,6 @@ pub(crate) fn statuses(app: &App, (webhooks, start): Progress, word: u32) -> Vec
 pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
     let SetWebhook { url, filter, paused, from } = call.json()?;
     check_url(&url).map_err(|what| Failure::invalid_argument(format!("`url`: {what}"), URL_HINT))?;
-    app.needs_level("webhooks need", FEED_LEVEL).await?;
     // Call `app.place` even if the client gave no start position, because the call also starts the change feed if necessary. The code below needs the
     // hash that identifies the feed, and only a started feed has that hash.
     let place = app.place(from).await?;
@@ -84,7 +83,6 @@ pub(crate) async fn set(app: App, call: Call) -> Result<Response, Failure> {
 /// `DELETE /v1/webhooks/{name}`: removes a webhook.
 pub(crate) async fn remove(app: App, call: Call) -> Result<Response, Failure> {
     call.no_body()?;
-    app.needs_level("webhooks need", FEED_LEVEL).await?;
     change(&app, &call, WebhookChange::Remove).await
 }
 

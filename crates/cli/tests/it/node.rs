@@ -316,7 +316,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     for id in ["18446744073709551615", "9007199254740993", "9007199254740992"] {
         dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(3, &["err:id"]);
     }
-    let words = ["out:n5", "err:must understand feature level 4", "err:--id 5 --listen-peer 127.0.0.1:9"];
+    let words = ["out:n5", "err:must understand feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
     // A new node cannot take the address of a member that runs.
     let status = dev.run(&["cluster", "status", "--output", "json"]);

@@ -9,7 +9,6 @@ use crate::support::{Driver, told};
 #[test]
 fn a_full_state_takes_no_more_instances() {
     let mut driver = Driver::new(Limits { max_bytes: 20_000, ..Limits::default() });
-    driver.level = 3;
     driver.define(ORDER);
     let created = (0..100)
         .take_while(|id| create(&mut driver, &id.to_string(), r#"{"customer":"c1"}"#).starts_with("created"))
@@ -35,7 +34,6 @@ fn a_full_state_takes_no_more_instances() {
 #[test]
 fn a_command_stops_before_its_expressions_cost_too_much() {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 3;
     let guard = ["-1 in ctx.l"; 8].join(" || ");
     let many = vec![format!(r#"{{ target = "Never", guard = "{guard}" }}"#); 15].join(", ");
     driver.define(&format!(
@@ -79,7 +77,6 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
 #[test]
 fn a_context_has_a_limited_size() {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 3;
     driver.define(
         r#"
         format = 1
@@ -130,7 +127,6 @@ fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
         Limits { max_instances: 10_000, max_bytes: 1 << 20, ..Limits::default() },
     ] {
         let mut driver = Driver::new(limits);
-        driver.level = 3;
         driver.define(ORDER);
         let full = (0..)
             .map(|id| driver.line(&format!("create lifecycle/{id}")))

@@ -16,7 +16,6 @@ pub(crate) const MINUTE_MS: u64 = 60_000;
 
 pub(crate) fn driver() -> Driver {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     assert_eq!(driver.define(ORDER), "order 1: new");
     driver
 }
@@ -269,7 +268,6 @@ type = "final"
 
 fn shop() -> Driver {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     assert_eq!(driver.define(LIMITS), "shop 1: new");
     driver
 }
@@ -338,15 +336,6 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
         transact(&mut driver, vec![go("2 ship"), create("3"), go("1 ship")]).starts_with("step 2: final")
     );
     assert!(bytes_of(&driver.registry) == before && driver.registry.wake_at_ms() == next_ms);
-}
-
-/// Below feature level 3, commands with contexts are refused, because nodes of an older release would apply them differently.
-#[test]
-fn below_its_feature_level_none_of_this_enters_the_state() {
-    let mut driver = Driver::new(Limits::default());
-    driver.level = 2;
-    assert_eq!(driver.define(ORDER), "order 1: invalid");
-    assert!(create(&mut driver, "1", "{}").starts_with("payload_invalid"), "not an unknown machine");
 }
 
 /// A simple reference model of one `order` instance, to compare with the registry.

@@ -89,7 +89,6 @@ fn each_change_is_there_once_and_in_order() {
 fn old_events_make_room_and_a_restored_node_has_the_same_ones() {
     let limits = Limits { max_feed_bytes: 4_000, ..Limits::default() };
     let mut driver = Driver::new(limits.clone());
-    driver.level = 4;
     driver.line("create lifecycle/a");
     for _ in 0..200 {
         for event in ["start", "stop", "reset"] {
@@ -114,22 +113,6 @@ fn old_events_make_room_and_a_restored_node_has_the_same_ones() {
     assert_eq!(driver.registry.feed_after(older, &everything, 1), Err(QueryError::Gone));
 }
 
-/// The feed and webhooks are disabled below feature level 4, because a node of an older release could not read a snapshot that contains them.
-#[test]
-fn a_cluster_of_a_lower_level_has_no_feed_and_no_webhooks() {
-    let mut driver = Driver::new(Limits::default());
-    driver.level = 3;
-    driver.line("create lifecycle/a");
-    assert_eq!(driver.registry.feed_end(), None);
-    let set = webhook("https://example.com", None);
-    assert_eq!(told(&driver.apply(&set)), "Invalid");
-    let before = bytes_of(&driver.registry);
-    driver.level = 4;
-    driver.line("propose lifecycle/a start");
-    assert_eq!(read(&driver.registry, start(&driver.registry), &EventFilter::default()).len(), 1);
-    assert!(bytes_of(&driver.registry).len() > before.len());
-}
-
 fn webhook(url: &str, place: Option<Place>) -> Command {
     let (url, filter) = (url.to_owned(), EventFilter::default());
     let change = WebhookChange::Set { url, filter, is_paused: false, cluster: 7, place };
@@ -139,7 +122,6 @@ fn webhook(url: &str, place: Option<Place>) -> Command {
 #[test]
 fn a_report_counts_only_until_an_operator_changes_the_webhook() {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     for id in ["a", "b", "c"] {
         driver.line(&format!("create lifecycle/{id}"));
     }
@@ -175,7 +157,6 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
 #[test]
 fn a_failed_transaction_takes_no_room_from_other_events() {
     let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
-    driver.level = 4;
     driver.line("create lifecycle/a");
     let first = start(&driver.registry);
     for _ in 0..100 {
@@ -190,7 +171,6 @@ fn a_failed_transaction_takes_no_room_from_other_events() {
 #[test]
 fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
-    driver.level = 4;
     driver.line("create lifecycle/a");
     let round = ["lifecycle/a start", "lifecycle/a stop", "lifecycle/a reset"];
     for _ in 0..20 {
@@ -213,7 +193,6 @@ fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
 #[test]
 fn a_feed_of_several_records_is_restored() {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     driver.line("create lifecycle/a");
     let note = "x".repeat(1_000);
     for event in ["start", "stop", "reset"].repeat(50) {
@@ -230,7 +209,6 @@ fn a_feed_of_several_records_is_restored() {
 #[test]
 fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name() {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     for id in ["a", "b", "c"] {
         driver.line(&format!("create lifecycle/{id}"));
     }

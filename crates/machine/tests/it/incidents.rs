@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quorate_api::proposal::Expect;
-use quorate_machine::{CONTEXT_LEVEL, Command, Limits, Proposal, Reply, Wish};
+use quorate_machine::{Command, Limits, Proposal, Reply, Wish};
 
 use crate::support::Driver;
 
@@ -22,7 +22,6 @@ fn check(rows: &Path, definition: &str) {
     let expected: serde_json::Value =
         serde_json::from_str(&read(&rows.with_file_name("incidents-sample-expected.json"))).unwrap();
     let mut driver = Driver::new(Limits::default());
-    driver.level = CONTEXT_LEVEL;
     assert_eq!(driver.define(&read(&rows.with_file_name(definition))), "incident 1: new");
 
     let (mut events, mut committed, mut rejected) = (0, 0, 0);

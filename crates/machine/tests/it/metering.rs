@@ -18,7 +18,6 @@ fn define(driver: &mut Driver, version: u64, body: &str) {
 
 fn machine(body: &str) -> Driver {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     define(&mut driver, 1, body);
     driver
 }

@@ -23,8 +23,6 @@ fn revoke(driver: &mut Driver, name: &str) -> String {
 #[test]
 fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
     let mut driver = Driver::new(Limits { max_principals: 2, ..Limits::default() });
-    assert_eq!(add(&mut driver, "ann", 1, "reader"), "Invalid", "an older release does not know the table");
-    driver.level = 2;
     assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done");
     assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done", "a retry");
     assert_eq!(add(&mut driver, "ann", 2, "reader:do"), "AlreadyExists", "no token is replaced by mistake");
@@ -42,10 +40,10 @@ fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
 }
 
 #[test]
-fn a_snapshot_has_the_principals_and_without_them_the_form_of_the_first_level() {
+fn a_snapshot_has_the_principals() {
     let mut driver = Driver::new(Limits::default());
+    revoke(&mut driver, "nobody"); // The first command starts the feed.
     let old = bytes_of(&driver.registry);
-    driver.level = 2;
     let mut restored = Registry::new();
     restored.restore(&mut &old[..]).unwrap();
     assert!(restored.principals().is_empty());
@@ -85,7 +83,6 @@ fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
     };
     let revoke = |name: &str| AccessChange::Revoke { name: name.to_owned() };
     let mut driver = Driver::new(Limits::default());
-    driver.level = 2;
     for (step, (caller, change, expected)) in [
         (Some("ann"), add("ann", "reader"), "NoOperator"),
         (Some("ann"), add("bob", "operator"), "Lockout"),

@@ -66,7 +66,6 @@ fn change_key(driver: &mut Driver, name: &str, key: Option<u8>) -> String {
 /// A registry with two principals: `ann` may propose to `lifecycle` and signs with key 1; `bob` is a reader and signs with key 2.
 fn cluster() -> Driver {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 2;
     for (name, seed, role) in [("ann", 1, "proposer:life"), ("bob", 2, "reader")] {
         let token = Some(Hash([seed; 32]));
         let principal = Principal { token, grants: vec![role.parse().unwrap()], key: None };
@@ -136,9 +135,6 @@ fn a_manipulated_proposal_changes_nothing_when_it_is_applied() {
         let told = told(&driver.apply(&Command::Signed(good.clone())));
         assert!(told.contains("request id is not the signed one"), "{told}");
     }
-    driver.level = 1;
-    assert!(apply(&mut driver, &good).starts_with("payload_invalid"), "the release before cannot read it");
-    driver.level = 2;
     assert!(bytes_of(&driver.registry) == before, "no refused proposal is in the state");
     assert_eq!(apply(&mut driver, &good), "Init -start-> Running r2");
 }

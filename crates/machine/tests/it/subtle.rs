@@ -30,7 +30,6 @@ onTimeout = "C"
 
 fn plan(context: &str) -> Driver {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     let guard = ["!(-1 in ctx.l)"; 8].join(" && ");
     assert_eq!(driver.define(&PLAN.replace("GUARD", &guard)), "plan 1: new");
     let (machine, id, context) = ("plan".to_owned(), "1".to_owned(), Some(context.to_owned()));
@@ -146,7 +145,6 @@ fn the_reply_to_a_take_has_no_large_context() {
 #[test]
 fn a_wished_state_names_the_guard_that_is_in_the_way() {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     let toml = "format = 1\nmachine = \"bill\"\nversion = 1\ninitial = \"New\"\ncontext.n = { type = \"int\", default = 0 }\n\
         [states.New]\non.pay = [{ target = \"Paid\", guard = \"ctx.n > 0\" }, \"Open\"]\n[states.Paid]\n[states.Open]\n";
     assert_eq!(driver.define(toml), "bill 1: new");
@@ -159,7 +157,6 @@ fn a_wished_state_names_the_guard_that_is_in_the_way() {
 #[test]
 fn the_rules_of_a_migration_are_for_the_version_that_they_name() {
     let mut driver = Driver::new(Limits::default());
-    driver.level = 4;
     let version = |version: u64, more: &str| {
         format!(
             "format = 1\nmachine = \"bill\"\nversion = {version}\ninitial = \"New\"\ncontext.n = {{ type = \"int\", default = 3, max = 500 }}\n[states.New]\n{more}"

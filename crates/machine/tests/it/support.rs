@@ -17,8 +17,6 @@ pub(crate) struct Driver {
     pub(crate) index: u64,
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<RequestId>,
-    /// The feature level of the cluster.
-    pub(crate) level: u16,
     /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one second for each entry.
     pub(crate) later_ms: u64,
 }
@@ -30,7 +28,6 @@ impl Driver {
             index: 0,
             actor: None,
             request_id: None,
-            level: 1,
             later_ms: 0,
         }
     }
@@ -64,7 +61,7 @@ impl Driver {
             timestamp_ms: self.now_ms(),
             actor: self.actor.clone(),
             request_id: self.request_id.clone(),
-            level: self.level,
+            level: quorate_machine::MAX_FEATURE_LEVEL,
         }
     }
 

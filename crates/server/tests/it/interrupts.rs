@@ -42,7 +42,7 @@ async fn all_end_with(code: &str, all: Vec<(&str, Open)>) {
 async fn three() -> (Cluster, usize) {
     let cluster = Cluster::three().await;
     for server in &cluster.servers {
-        server.node().wait(|status| status.feature_level >= 4).await.unwrap();
+        server.node().wait(|status| status.feature_level >= 1).await.unwrap();
     }
     let leader = cluster.servers[0].node().wait(|status| status.leader != 0).await.unwrap().leader;
     (cluster, usize::try_from(leader).unwrap() - 1)

@@ -85,13 +85,13 @@ impl TryFrom<AnswerFields> for BatchAnswer {
 
     fn try_from(fields: AnswerFields) -> Result<BatchAnswer, &'static str> {
         if fields.outcome.is_none() {
-                let code = serde_json::from_value(fields.code.into()).unwrap_or(ProblemCode::Other);
-                let problem =
-                    Problem::new(code, fields.detail.unwrap_or_default(), fields.hint.unwrap_or_default());
-                return Ok(BatchAnswer::Problem(Problem {
-                    applied: fields.applied.unwrap_or(WasApplied::Unknown),
-                    ..problem
-                }));
+            let code = serde_json::from_value(fields.code.into()).unwrap_or(ProblemCode::Other);
+            let problem =
+                Problem::new(code, fields.detail.unwrap_or_default(), fields.hint.unwrap_or_default());
+            return Ok(BatchAnswer::Problem(Problem {
+                applied: fields.applied.unwrap_or(WasApplied::Unknown),
+                ..problem
+            }));
         }
         fields.outcome().map(BatchAnswer::Outcome).ok_or(AnswerFields::INCOMPLETE)
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use quorate::{Context, EntryId, Index, Node, StateMachine, Term};
-use quorate_machine::{Command, Expect, Format, Proposal, Registry, Reply, Wish, parse};
+use quorate_machine::{Command, Expect, Format, ProposeCommand, Registry, Reply, Trigger, parse};
 
 /// The flags of `quorate-bench machine`.
 #[derive(Args, Clone)]
@@ -143,7 +143,8 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     let mut waiting = args.timeouts;
     for event in ["start", "stop", "reset"].iter().cycle() {
         let begin = Instant::now();
-        let proposal = Command::Propose(Proposal { machine: "lifecycle".into(), ..proposal(0, event, None) });
+        let proposal =
+            Command::Propose(ProposeCommand { machine: "lifecycle".into(), ..proposal(0, event, None) });
         ensure!(matches!(node.propose(proposal).await?, Reply::Committed(_)), "the instance moves");
         let took = begin.elapsed();
         let queued =
@@ -210,11 +211,11 @@ fn propose(number: u64, event: &str, data: Option<&str>) -> Command {
     Command::Propose(proposal(number, event, data))
 }
 
-fn proposal(number: u64, event: &str, data: Option<&str>) -> Proposal {
-    Proposal {
+fn proposal(number: u64, event: &str, data: Option<&str>) -> ProposeCommand {
+    ProposeCommand {
         machine: "job".to_owned(),
         id: number.to_string(),
-        wish: Wish::Event(event.to_owned()),
+        trigger: Trigger::Event(event.to_owned()),
         data: data.map(str::to_owned),
         expect: Expect::default(),
         roles: None,

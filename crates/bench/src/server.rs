@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quorate_api::batch::{BatchAnswer, Mutation};
-use quorate_api::outcome::Outcome;
 use quorate_api::instance::CreateInstance;
+use quorate_api::outcome::Outcome;
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
 use quorate_tls::ClientTls;

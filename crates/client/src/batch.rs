@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use quorate_api::batch::{BatchAnswer, BatchEnd, Mutation, LineResponse};
+use quorate_api::batch::{BatchAnswer, BatchEnd, LineResponse, Mutation};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::sync::{Semaphore, mpsc, oneshot};

@@ -19,7 +19,7 @@ use quorate_api::header::{
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
-use quorate_api::outcome::{Outcome, Answer};
+use quorate_api::outcome::{Answer, Outcome};
 use quorate_api::proposal::Propose;
 use quorate_api::signed::AddKey;
 use quorate_api::take::{DeletedMachine, Deletion, Take, TakeOutcome};

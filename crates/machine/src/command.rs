@@ -46,11 +46,11 @@ pub enum Command {
         context: Option<String>,
     },
     /// Proposes a transition.
-    Propose(Proposal),
+    Propose(ProposeCommand),
     /// Proposes a transition that a principal has signed.
     Signed(SignedProposal),
     /// Proposes an event to the oldest instance in a state.
-    Take(Take),
+    Take(TakeCommand),
     /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`](crate::MAX_TRANSACTION_STEPS) steps and 1 MiB.
     Transact(Vec<Command>),
     /// Deletes an instance with its history.
@@ -95,7 +95,7 @@ pub enum Command {
 
 /// A proposal to the instance that has been in a state for the longest time.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Take {
+pub struct TakeCommand {
     /// The machine's name.
     pub machine: String,
     /// The state from which an instance is taken.
@@ -104,21 +104,21 @@ pub struct Take {
     pub event: String,
     /// An expression that the instance must satisfy.
     pub condition: Option<String>,
-    /// The data of the event: a JSON object, as in a [`Proposal`].
+    /// The data of the event: a JSON object, as in a [`ProposeCommand`].
     pub data: Option<String>,
-    /// The roles that the caller has for the machine, as in a [`Proposal`].
+    /// The roles that the caller has for the machine, as in a [`ProposeCommand`].
     pub roles: Option<Vec<String>>,
 }
 
 /// A proposal to an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Proposal {
+pub struct ProposeCommand {
     /// The machine's name.
     pub machine: String,
     /// The instance's id.
     pub id: String,
     /// The requested change of the instance: either an event or a target state.
-    pub wish: Wish,
+    pub trigger: Trigger,
     /// A JSON object of at most [`MAX_DATA_BYTES`] bytes, kept in the history.
     pub data: Option<String>,
     /// The expected state of the instance. If it differs, the proposal is rejected with `conflict`.
@@ -129,7 +129,7 @@ pub struct Proposal {
 
 /// The event or the target state of a proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Wish {
+pub enum Trigger {
     /// The name of the proposed event.
     Event(String),
     /// The name of a target state. The instance gets an event that leads from its current state to the target state. If several events do, they are
@@ -166,14 +166,14 @@ impl Command {
                 check_machine(machine)?;
                 at_most("the cursor", after.as_ref().map_or(0, String::len), MAX_CURSOR_BYTES)
             }
-            Command::Signed(signed) => signed.read().map(|_| ()),
+            Command::Signed(signed) => signed.parse().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
         }
     }
 }
 
-impl Take {
+impl TakeCommand {
     fn check(&self) -> Result<(), CheckError> {
         for (what, name) in [("machine", &self.machine), ("state", &self.state), ("event", &self.event)] {
             check_name(name)
@@ -184,30 +184,30 @@ impl Take {
     }
 }
 
-impl Proposal {
+impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a target state, or neither, or if it combines `force`
     /// with an event or with data.
-    pub fn read(machine: String, id: String, propose: Propose) -> Option<Proposal> {
+    pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
         let Propose { event, to, force, data, expect } = propose;
-        let (wish, data) = match (event, to, force) {
-            (Some(event), None, None) => (Wish::Event(event), data),
-            (None, Some(state), None) => (Wish::State(state), data),
+        let (trigger, data) = match (event, to, force) {
+            (Some(event), None, None) => (Trigger::Event(event), data),
+            (None, Some(state), None) => (Trigger::State(state), data),
             (None, Some(state), Some(reason)) if data.is_none() => {
-                (Wish::Force(state), Some([("reason".to_owned(), reason.into())].into_iter().collect()))
+                (Trigger::Force(state), Some([("reason".to_owned(), reason.into())].into_iter().collect()))
             }
             _ => return None,
         };
         let data = data.map(|data| serde_json::to_string(&data).expect("each JSON object can be written"));
-        Some(Proposal { machine, id, wish, data, expect: expect.unwrap_or_default(), roles: None })
+        Some(ProposeCommand { machine, id, trigger, data, expect: expect.unwrap_or_default(), roles: None })
     }
 
     fn encode(&self, writer: &mut Writer<'_>) {
-        let Proposal { machine, id, wish, data, expect, roles } = self;
+        let ProposeCommand { machine, id, trigger, data, expect, roles } = self;
         writer.text(1, machine).text(2, id);
-        match wish {
-            Wish::Event(name) => writer.text(3, name),
-            Wish::State(name) => writer.text(4, name),
-            Wish::Force(name) => writer.text(9, name),
+        match trigger {
+            Trigger::Event(name) => writer.text(3, name),
+            Trigger::State(name) => writer.text(4, name),
+            Trigger::Force(name) => writer.text(9, name),
         };
         if let Some(data) = data {
             writer.text(5, data);
@@ -223,9 +223,9 @@ impl Proposal {
 
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         check_place(&self.machine, &self.id)?;
-        let (what, name) = match &self.wish {
-            Wish::Event(name) => ("event", name),
-            Wish::State(name) | Wish::Force(name) => ("to", name),
+        let (what, name) = match &self.trigger {
+            Trigger::Event(name) => ("event", name),
+            Trigger::State(name) | Trigger::Force(name) => ("to", name),
         };
         check_name(name).map_err(|detail| CheckError::Malformed { detail: format!("{what}: {detail}") })?;
         if let Some(state) = &self.expect.state {
@@ -340,24 +340,24 @@ impl Codec for Command {
                 id: fields.string(2)?,
                 context: fields.optional_string(3)?,
             },
-            KIND_PROPOSE => Command::Propose(Proposal {
+            KIND_PROPOSE => Command::Propose(ProposeCommand {
                 machine: fields.string(1)?,
                 id: fields.string(2)?,
-                wish: match [
+                trigger: match [
                     fields.optional_string(3)?,
                     fields.optional_string(4)?,
                     fields.optional_string(9)?,
                 ] {
-                    [Some(event), None, None] => Wish::Event(event),
-                    [None, Some(state), None] => Wish::State(state),
-                    [None, None, Some(state)] => Wish::Force(state),
+                    [Some(event), None, None] => Trigger::Event(event),
+                    [None, Some(state), None] => Trigger::State(state),
+                    [None, None, Some(state)] => Trigger::Force(state),
                     _ => return Err(fail("a proposal names an event or a state, and not both")),
                 },
                 data: fields.optional_string(5)?,
                 expect: Expect { revision: fields.optional_number(6)?, state: fields.optional_string(7)? },
                 roles: take_roles(&mut fields)?,
             }),
-            KIND_TAKE => Command::Take(Take {
+            KIND_TAKE => Command::Take(TakeCommand {
                 machine: fields.string(1)?,
                 state: fields.string(2)?,
                 event: fields.string(3)?,

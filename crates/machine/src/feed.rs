@@ -248,7 +248,7 @@ impl FeedEvent {
     }
 
     /// Whether the event matches the filter.
-    pub fn fits(&self, filter: &EventFilter) -> bool {
+    pub fn matches(&self, filter: &EventFilter) -> bool {
         let EventFilter { machine, id, state } = filter;
         let fits =
             |wanted: &Option<String>, found: &str| wanted.as_ref().is_none_or(|wanted| wanted == found);

@@ -5,7 +5,7 @@ use quorate_api::proposal::Expect;
 use quorate_replica::state_machine::Context;
 
 use crate::agenda::Agenda;
-use crate::command::Wish;
+use crate::command::Trigger;
 use crate::data::Data;
 use crate::definition::{Definition, Reaction, StateId, Transition};
 use crate::draft::TimeLimit;
@@ -96,7 +96,7 @@ pub enum Decision {
 pub fn fire(
     definition: &Definition,
     subject: &Subject<'_>,
-    wish: &Wish,
+    trigger: &Trigger,
     data: &Payload<'_>,
     expect: &Expect,
 ) -> Decision {
@@ -104,10 +104,10 @@ pub fn fire(
     if let Some(reason) = conflict(state, subject.revision, expect) {
         return Decision::Reject { reason };
     }
-    let decided = match wish {
-        Wish::Event(name) => fire_event(definition, subject, name, data),
-        Wish::State(name) => fire_to(definition, subject, name, data),
-        Wish::Force(name) => force(definition, subject, name),
+    let decided = match trigger {
+        Trigger::Event(name) => fire_event(definition, subject, name, data),
+        Trigger::State(name) => fire_to(definition, subject, name, data),
+        Trigger::Force(name) => force(definition, subject, name),
     };
     decided.unwrap_or_else(|reason| Decision::Reject { reason })
 }

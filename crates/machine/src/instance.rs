@@ -7,7 +7,7 @@ use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::outcome::RejectionCode;
 use quorate_replica::state_machine::{Context, DecodeError};
 
-use crate::command::Wish;
+use crate::command::Trigger;
 use crate::data::Data;
 use crate::definition::StateId;
 use crate::fields;
@@ -100,7 +100,7 @@ pub(crate) struct Refusal {
     pub(crate) revision: u64,
     pub(crate) state: StateId,
     pub(crate) version: u64,
-    pub(crate) wish: Wish,
+    pub(crate) trigger: Trigger,
     pub(crate) code: RejectionCode,
     pub(crate) stamp: Stamp,
 }
@@ -207,7 +207,7 @@ pub(crate) fn record(what: HistoryKind, revision: u64, version: u64, stamp: &Sta
 
 impl Refusal {
     fn bytes(&self) -> usize {
-        let (Wish::Event(name) | Wish::State(name) | Wish::Force(name)) = &self.wish;
+        let (Trigger::Event(name) | Trigger::State(name) | Trigger::Force(name)) = &self.trigger;
         name.len() + self.stamp.bytes()
     }
 }
@@ -289,9 +289,15 @@ impl Instance {
     }
 
     /// Adds a rejection to the history.
-    pub(crate) fn refuse(&mut self, wish: Wish, code: RejectionCode, stamp: Stamp, limits: &Limits) {
-        let refusal =
-            Refusal { revision: self.revision, state: self.state, version: self.version, wish, code, stamp };
+    pub(crate) fn refuse(&mut self, trigger: Trigger, code: RejectionCode, stamp: Stamp, limits: &Limits) {
+        let refusal = Refusal {
+            revision: self.revision,
+            state: self.state,
+            version: self.version,
+            trigger,
+            code,
+            stamp,
+        };
         self.bytes += refusal.bytes();
         self.refusals.push_back(refusal);
         if self.refusals.len() > limits.max_rejections_per_instance {

@@ -62,7 +62,8 @@ mod wording;
 
 pub use check_error::CheckError;
 pub use command::{
-    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Proposal, Take, Wish,
+    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand, TakeCommand,
+    Trigger,
 };
 pub use definition::{BUILT_IN, Definition, InvalidDefinition, StateId};
 pub use diagnostic::{Diagnostic, Severity, Span};
@@ -78,7 +79,7 @@ pub use meter::Meter;
 pub use names::{MAX_ID_BYTES, MAX_NAME_BYTES, check_id, check_name};
 pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
 pub use payload::Payload;
-pub use principals::{AccessChange, MAX_GRANTS_LEN, Principal, Principals, PublicKey, Requester};
+pub use principals::{AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester};
 pub use query::{Filter, MAX_LIST_SCAN, QueryError};
 pub use quorate_api::feed::{EventFilter, Place};
 pub use quorate_api::history::HistoryKind;
@@ -89,9 +90,9 @@ pub use registry::{MAX_FEATURE_LEVEL, Registry};
 pub use reply::{
     DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply, Transacted,
 };
-pub use signed::{MAX_SIGNED_BYTES, SignatureFault, SignedProposal, Statement, is_signed};
+pub use signed::{MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature};
 pub use snapshot::snapshot_totals;
 pub use suggest::did_you_mean;
 pub use table_outcome::TableOutcome;
 pub use validate::{MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS};
-pub use webhooks::{MAX_WEBHOOK_ERROR_BYTES, MAX_WEBHOOKS_LEN, Webhook, WebhookChange, Webhooks};
+pub use webhooks::{MAX_WEBHOOK_ERROR_BYTES, MAX_WEBHOOKS, Webhook, WebhookChange, Webhooks};

@@ -17,7 +17,7 @@ use crate::wire::{Fields, Writer, exactly, fail, put_bytes, take_text};
 pub struct Principal {
     /// The SHA-256 of the principal's token. `None`: the principal authenticates with a client certificate that carries its name.
     pub token: Option<Hash>,
-    /// The roles of the principal. Invariant: at most [`MAX_GRANTS_LEN`].
+    /// The roles of the principal. Invariant: at most [`MAX_GRANTS`].
     pub grants: Vec<Grant>,
     /// The public key that verifies the principal's signed proposals.
     pub key: Option<PublicKey>,
@@ -240,8 +240,8 @@ impl AccessChange {
             AccessChange::Add { name, principal } => {
                 check_principal(name).map_err(malformed)?;
                 let grants = &principal.grants;
-                if grants.is_empty() || grants.len() > MAX_GRANTS_LEN {
-                    let detail = format!("{} roles: a principal has 1 to {MAX_GRANTS_LEN}", grants.len());
+                if grants.is_empty() || grants.len() > MAX_GRANTS {
+                    let detail = format!("{} roles: a principal has 1 to {MAX_GRANTS}", grants.len());
                     return Err(malformed(detail));
                 }
                 grants.iter().try_for_each(|grant| match grant.to_string().parse::<Grant>() {
@@ -272,7 +272,7 @@ pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<(String, Principal), Dec
     let (name, mut rest) = (fields.string(1)?, fields.bytes(2)?);
     let mut grants = Vec::new();
     while !rest.is_empty() {
-        if grants.len() == MAX_GRANTS_LEN {
+        if grants.len() == MAX_GRANTS {
             return Err(fail("a principal has too many roles"));
         }
         grants.push(take_text(&mut rest)?.parse().map_err(|what: String| fail(what))?);
@@ -282,4 +282,4 @@ pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<(String, Principal), Dec
 }
 
 /// The maximum number of roles of one principal.
-pub const MAX_GRANTS_LEN: usize = 16;
+pub const MAX_GRANTS: usize = 16;

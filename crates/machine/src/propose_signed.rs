@@ -2,13 +2,13 @@
 
 use quorate_replica::state_machine::Context;
 
-use crate::command::Proposal;
+use crate::command::ProposeCommand;
 use crate::instance::{Extra, Stamp};
 use crate::meter::Meter;
 use crate::reason::Reason;
 use crate::registry::{Registry, reject};
 use crate::reply::Reply;
-use crate::signed::{SignatureFault, Signed, SignedProposal, Statement};
+use crate::signed::{SignatureError, Signed, SignedProposal, Statement};
 
 impl Registry {
     /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the history: otherwise anyone could fill the history.
@@ -18,7 +18,7 @@ impl Registry {
         signed: SignedProposal,
         meter: &Meter,
     ) -> Reply {
-        let statement = match signed.read() {
+        let statement = match signed.parse() {
             Ok(statement) => statement,
             Err(error) => return reject(context, Reason::invalid(&error), None),
         };
@@ -39,20 +39,20 @@ impl Registry {
         context: &Context,
         signed: &SignedProposal,
         statement: &Statement,
-    ) -> Result<[u8; 32], SignatureFault> {
+    ) -> Result<[u8; 32], SignatureError> {
         let public_key = signed.verify(statement, &self.principals)?;
         if context.request_id.as_ref() != Some(&statement.request_id()) {
-            return Err(SignatureFault::OtherRequest);
+            return Err(SignatureError::OtherRequest);
         }
         // The cluster keeps only a limited number of replies for retries, so also search the history to detect a replayed proposal.
-        let Proposal { machine, id, .. } = &statement.proposal;
+        let ProposeCommand { machine, id, .. } = &statement.proposal;
         let instance =
             self.machines.get(machine.as_str()).and_then(|machine| machine.instances.get(id.as_str()));
         if instance.is_some_and(|instance| instance.has_signed(&signed.text)) {
-            return Err(SignatureFault::Repeated);
+            return Err(SignatureError::Repeated);
         }
         if context.timestamp_ms > statement.until_ms {
-            return Err(SignatureFault::Expired);
+            return Err(SignatureError::Expired);
         }
         Ok(public_key)
     }

@@ -9,7 +9,7 @@ use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, InstanceSummary};
 
 use crate::agenda::Aged;
-use crate::command::Wish;
+use crate::command::Trigger;
 use crate::condition::Condition;
 use crate::definition::{BUILT_IN, Definition, StateId};
 use crate::feed::FeedPage;
@@ -356,7 +356,7 @@ impl Registry {
 
 impl Registry {
     /// The time at which the feed began, in milliseconds since 1970. `None`: there is no feed yet.
-    pub fn feed_birth_ms(&self) -> Option<u64> {
+    pub fn feed_created_ms(&self) -> Option<u64> {
         self.feed.gone.map(|_| self.feed.birth_ms)
     }
 
@@ -402,7 +402,7 @@ impl Registry {
                 break;
             }
             through = event.place();
-            if event.fits(filter) {
+            if event.matches(filter) {
                 events.push(event.clone());
             }
         }
@@ -470,9 +470,9 @@ fn went(machine: &Machine, moved: &Move, revision: u64) -> HistoryRecord<String>
 }
 
 fn refused(machine: &Machine, refusal: &Refusal) -> HistoryRecord<String> {
-    let (event, to) = match &refusal.wish {
-        Wish::Event(name) => (Some(name.clone()), None),
-        Wish::State(name) | Wish::Force(name) => (None, Some(name.clone())),
+    let (event, to) = match &refusal.trigger {
+        Trigger::Event(name) => (Some(name.clone()), None),
+        Trigger::State(name) | Trigger::Force(name) => (None, Some(name.clone())),
     };
     let state = machine.name_of(refusal.version, refusal.state);
     let what = HistoryKind::Rejected { event, to, state, code: refusal.code };

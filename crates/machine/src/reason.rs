@@ -7,7 +7,7 @@ use quorate_replica::state_machine::DecodeError;
 use crate::check_error::CheckError;
 use crate::expression::{Expression, ExpressionFault, NoValue};
 use crate::fields::{FieldFault, Misfit};
-use crate::signed::SignatureFault;
+use crate::signed::SignatureError;
 use crate::wire::{Fields, Writer, fail};
 use crate::wording::shown;
 
@@ -92,7 +92,7 @@ pub enum Reason {
     /// The command is too large. The caller should have checked it with [`Command::check`](crate::Command::check).
     TooLarge,
     /// A signed proposal failed verification.
-    Signature(SignatureFault),
+    Signature(SignatureError),
     /// A value violates the declaration of its field.
     Value {
         /// Where the invalid value occurred: in a context or in a payload.
@@ -358,7 +358,7 @@ impl Reason {
             10 => Reason::Malformed,
             11 => Reason::TooLarge,
             12 => Reason::Other(code),
-            13 => Reason::Signature(SignatureFault::from_number(fields.number(11)?)?),
+            13 => Reason::Signature(SignatureError::from_number(fields.number(11)?)?),
             14 => Reason::Value {
                 of: numbered(&ValueOf::ALL, fields.number(11)?)?,
                 misfit: Misfit {

@@ -9,7 +9,7 @@ use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
 use crate::agenda::Agenda;
 use crate::canonical::hash_of;
-use crate::command::{Command, Proposal};
+use crate::command::{Command, ProposeCommand};
 use crate::data::Data;
 use crate::definition::Definition;
 use crate::feed::{Feed, Kind};
@@ -193,7 +193,7 @@ impl Registry {
     pub(crate) fn propose(
         &mut self,
         context: &Context,
-        proposal: Proposal,
+        proposal: ProposeCommand,
         stamp: impl FnOnce(Option<String>) -> Stamp,
         meter: &Meter,
     ) -> Reply {
@@ -203,14 +203,14 @@ impl Registry {
             return self.machine_not_found(context, &proposal.machine);
         };
         let Some(instance) = machine.instances.get(proposal.id.as_str()) else {
-            let Proposal { machine, id, .. } = proposal;
+            let ProposeCommand { machine, id, .. } = proposal;
             return reject(context, Reason::InstanceNotFound { machine, id }, None);
         };
-        let Proposal { id, wish, data, expect, roles, .. } = proposal;
+        let ProposeCommand { id, trigger, data, expect, roles, .. } = proposal;
         let definition = Arc::clone(machine.definition_of(instance));
         let others = Others { machine, agenda: &self.agenda };
         let subject = Subject::of(&id, instance, context, roles.as_deref(), others, meter);
-        match fire(&definition, &subject, &wish, &Payload::new(data.as_deref()), &expect) {
+        match fire(&definition, &subject, &trigger, &Payload::new(data.as_deref()), &expect) {
             Decision::Go { event, step } => {
                 let name = definition.shared_name();
                 Reply::Committed(self.go(context, &name, &id, (event, step), stamp(data), meter))
@@ -226,7 +226,7 @@ impl Registry {
             Decision::Reject { reason } => {
                 let (at, code) = (state_of(&definition, instance), reason.code());
                 self.refuse(&definition.shared_name(), &id, |instance, limits| {
-                    instance.refuse(wish, code, stamp(data), limits);
+                    instance.refuse(trigger, code, stamp(data), limits);
                 });
                 reject(context, reason, Some(at))
             }

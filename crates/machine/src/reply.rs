@@ -29,7 +29,7 @@ pub enum Reply {
     /// Reply to `Take`: an instance was found and has made the transition.
     Taken(TakenReply),
     /// Reply to `Take`: no matching instance was found.
-    Nothing {
+    NoMatch {
         /// The log index of the command.
         index: u64,
         /// The term of the log entry at `index`.
@@ -225,7 +225,7 @@ impl Codec for Reply {
                     writer.text(10, context);
                 }
             }
-            Reply::Nothing { index, term } => {
+            Reply::NoMatch { index, term } => {
                 Writer::new(out, KIND_NOTHING).number(1, *index).number(2, *term);
             }
             Reply::Transacted(Transacted { replies, failed, index, term }) => {
@@ -289,7 +289,7 @@ impl Codec for Reply {
                 committed: take_committed(&mut fields, index, term)?,
                 context: fields.optional_string(10)?,
             }),
-            KIND_NOTHING => Reply::Nothing { index, term },
+            KIND_NOTHING => Reply::NoMatch { index, term },
             KIND_TRANSACTED => {
                 let replies = decode_all(fields.bytes(3)?, KIND_TRANSACTED)?;
                 Reply::Transacted(Transacted { replies, failed: fields.optional_number(4)?, index, term })

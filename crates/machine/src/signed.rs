@@ -12,7 +12,7 @@ use quorate_replica::state_machine::DecodeError;
 use ring::signature::{ED25519, UnparsedPublicKey};
 
 use crate::check_error::{CheckError, at_most};
-use crate::command::{MAX_DATA_BYTES, Proposal, Wish};
+use crate::command::{MAX_DATA_BYTES, ProposeCommand, Trigger};
 use crate::hash::Hash;
 use crate::principals::Principals;
 use crate::wire::fail;
@@ -41,7 +41,7 @@ pub struct Statement {
     /// The time at which the signature expires, in milliseconds since 1970.
     pub until_ms: u64,
     /// The proposal that the signed text contains.
-    pub proposal: Proposal,
+    pub proposal: ProposeCommand,
 }
 
 /// A signed proposal in a history, with the key that its principal had at that time.
@@ -53,7 +53,7 @@ pub(crate) struct Signed {
 
 /// The reason why a signed proposal is refused. The log stores variants by number, so add new variants at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum SignatureFault {
+pub enum SignatureError {
     /// The principal is unknown or has no key.
     #[error("the signer has no key in this cluster, or it was revoked: `quorate key create NAME` makes one")]
     UnknownKey,
@@ -79,25 +79,25 @@ pub enum SignatureFault {
     Repeated,
 }
 
-impl SignatureFault {
-    const ALL: [SignatureFault; 7] = [
-        SignatureFault::UnknownKey,
-        SignatureFault::Invalid,
-        SignatureFault::OtherCluster,
-        SignatureFault::NoRole,
-        SignatureFault::Expired,
-        SignatureFault::OtherRequest,
-        SignatureFault::Repeated,
+impl SignatureError {
+    const ALL: [SignatureError; 7] = [
+        SignatureError::UnknownKey,
+        SignatureError::Invalid,
+        SignatureError::OtherCluster,
+        SignatureError::NoRole,
+        SignatureError::Expired,
+        SignatureError::OtherRequest,
+        SignatureError::Repeated,
     ];
 
-    pub(crate) fn from_number(number: u64) -> Result<SignatureFault, DecodeError> {
-        let known = SignatureFault::ALL.into_iter().find(|error| *error as u64 == number);
+    pub(crate) fn from_number(number: u64) -> Result<SignatureError, DecodeError> {
+        let known = SignatureError::ALL.into_iter().find(|error| *error as u64 == number);
         known.ok_or_else(|| fail(format!("error {number} of a signature is not known to this version")))
     }
 }
 
 /// Whether this key has signed this text.
-pub fn is_signed(public_key: &[u8; 32], text: &str, signature: &[u8; 64]) -> bool {
+pub fn verify_signature(public_key: &[u8; 32], text: &str, signature: &[u8; 64]) -> bool {
     UnparsedPublicKey::new(&ED25519, public_key).verify(text.as_bytes(), signature).is_ok()
 }
 
@@ -106,7 +106,7 @@ impl SignedProposal {
     ///
     /// # Errors
     /// If the text is too long, is malformed, or contains an invalid proposal.
-    pub fn read(&self) -> Result<Statement, CheckError> {
+    pub fn parse(&self) -> Result<Statement, CheckError> {
         at_most("the signed text", self.text.len(), MAX_SIGNED_BYTES)?;
         let malformed = |detail: String| CheckError::Malformed { detail: format!("signed text: {detail}") };
         let text: SignedText =
@@ -116,10 +116,10 @@ impl SignedProposal {
             return Err(malformed(format!("`purpose` must be {PURPOSE:?}")));
         }
         check_key(&key).map_err(|why| malformed(format!("invalid `key`: {why}")))?;
-        let proposal = Proposal::read(machine, id, proposal);
+        let proposal = ProposeCommand::from_request(machine, id, proposal);
         let proposal =
             proposal.ok_or_else(|| malformed("name an event or a target state, and not both".to_owned()))?;
-        if matches!(proposal.wish, Wish::Force(_)) {
+        if matches!(proposal.trigger, Trigger::Force(_)) {
             return Err(malformed("`force` is not possible in a signed proposal".to_owned()));
         }
         proposal.check()?;
@@ -130,18 +130,18 @@ impl SignedProposal {
     ///
     /// # Errors
     /// The first check that fails.
-    pub fn verify(&self, statement: &Statement, table: &Principals) -> Result<[u8; 32], SignatureFault> {
+    pub fn verify(&self, statement: &Statement, table: &Principals) -> Result<[u8; 32], SignatureError> {
         let signer = table.get(&statement.by).and_then(|signer| Some((signer, signer.key.as_ref()?)));
-        let (signer, key) = signer.ok_or(SignatureFault::UnknownKey)?;
-        if !is_signed(&key.bytes, &self.text, &self.signature) {
-            return Err(SignatureFault::Invalid);
+        let (signer, key) = signer.ok_or(SignatureError::UnknownKey)?;
+        if !verify_signature(&key.bytes, &self.text, &self.signature) {
+            return Err(SignatureError::Invalid);
         }
         if key.cluster != statement.cluster {
-            return Err(SignatureFault::OtherCluster);
+            return Err(SignatureError::OtherCluster);
         }
         let machine = Some(statement.proposal.machine.as_str());
         if !signer.grants.iter().any(|grant| grant.allows(Role::Proposer, machine)) {
-            return Err(SignatureFault::NoRole);
+            return Err(SignatureError::NoRole);
         }
         Ok(key.bytes)
     }

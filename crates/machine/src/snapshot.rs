@@ -21,7 +21,7 @@ use quorate_api::outcome::RejectionCode;
 use quorate_replica::state_machine::DecodeError;
 
 use crate::agenda::Agenda;
-use crate::command::Wish;
+use crate::command::Trigger;
 use crate::data::Data;
 use crate::definition::{Definition, StateId};
 use crate::instance::{Cause, Instance, Move, Refusal, put_stamp, take_stamp};
@@ -260,10 +260,10 @@ fn put_instance(writer: &mut Writer<'_>, id: &str, instance: &Instance) {
         put_varint(&mut refusals, record.revision);
         put_varint(&mut refusals, u64::from(record.state.0));
         put_varint(&mut refusals, record.version);
-        let (kind, name) = match &record.wish {
-            Wish::Event(name) => (0, name),
-            Wish::State(name) => (1, name),
-            Wish::Force(name) => (2, name),
+        let (kind, name) = match &record.trigger {
+            Trigger::Event(name) => (0, name),
+            Trigger::State(name) => (1, name),
+            Trigger::Force(name) => (2, name),
         };
         refusals.extend([record.code.number(), kind]);
         put_bytes(&mut refusals, name.as_bytes());
@@ -363,10 +363,10 @@ impl Places<'_> {
                 revision,
                 state: self.state(version, state)?,
                 version,
-                wish: match kind {
-                    0 => Wish::Event(name),
-                    1 => Wish::State(name),
-                    2 => Wish::Force(name),
+                trigger: match kind {
+                    0 => Trigger::Event(name),
+                    1 => Trigger::State(name),
+                    2 => Trigger::Force(name),
                     _ => return Err(fail("an unknown kind of proposal")),
                 },
                 code: RejectionCode::from_number(*code).ok_or_else(|| fail("an unknown rejection code"))?,

@@ -6,7 +6,7 @@ use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_replica::state_machine::Context;
 
-use crate::command::{Take, Wish};
+use crate::command::{TakeCommand, Trigger};
 use crate::condition::Condition;
 use crate::definition::{Reaction, StateId};
 use crate::feed::Kind;
@@ -32,14 +32,14 @@ type Candidate = (Arc<str>, Option<u16>, Step);
 
 /// The parsed parts of a `Take` command, shared by all instances that are tried.
 struct Search<'a> {
-    take: &'a Take,
+    take: &'a TakeCommand,
     condition: Condition<'a>,
     payload: Payload<'a>,
 }
 
 impl Registry {
     /// Applies the event to the oldest instance in the requested state that can accept it.
-    pub(crate) fn take(&mut self, context: &Context, take: Take, meter: &Meter) -> Reply {
+    pub(crate) fn take(&mut self, context: &Context, take: TakeCommand, meter: &Meter) -> Reply {
         let Some(machine) = self.machines.get(take.machine.as_str()) else {
             return self.machine_not_found(context, &take.machine);
         };
@@ -55,7 +55,7 @@ impl Registry {
         let (id, event, step) = match self.candidate(search, actor, now_ms, meter) {
             Ok(Some(found)) => found,
             Ok(None) => {
-                return Reply::Nothing { index: context.entry.index.0, term: context.entry.term.0 };
+                return Reply::NoMatch { index: context.entry.index.0, term: context.entry.term.0 };
             }
             Err(reason) => return reject(context, reason, None),
         };
@@ -71,7 +71,7 @@ impl Registry {
 
     /// Returns false if a `Take` command would now find no instance, and true if it would succeed or be rejected.
     /// A request that waits for an instance calls this before proposing, to avoid useless log entries.
-    pub fn would_take(&self, take: &Take, actor: Option<&str>, now_ms: u64) -> bool {
+    pub fn would_take(&self, take: &TakeCommand, actor: Option<&str>, now_ms: u64) -> bool {
         let Some(machine) = self.machines.get(take.machine.as_str()) else { return true };
         let meter = Meter::default();
         let search = Search::new(machine, take, now_ms, &meter);
@@ -91,7 +91,7 @@ impl Registry {
         let Search { take, mut condition, payload } = search;
         let Some(machine) = self.machines.get(take.machine.as_str()) else { return Ok(None) };
         let states = machine.places(&take.state);
-        let (name, wish) = (machine.latest().shared_name(), Wish::Event(take.event.clone()));
+        let (name, trigger) = (machine.latest().shared_name(), Trigger::Event(take.event.clone()));
         let mut after = None;
         let others = Others { machine, agenda: &self.agenda };
         for _ in 0..MAX_LOOKS {
@@ -120,7 +120,7 @@ impl Registry {
                 ..Subject::at(instance.state, instance.revision, meter)
             };
             let expect = Expect::default();
-            if let Decision::Go { event, step } = fire(definition, &subject, &wish, &payload, &expect) {
+            if let Decision::Go { event, step } = fire(definition, &subject, &trigger, &payload, &expect) {
                 return Ok(Some((Arc::clone(id), event, step)));
             }
         }
@@ -171,7 +171,12 @@ impl Registry {
 
 impl<'a> Search<'a> {
     /// Fails if the command is invalid, or would fail for every instance.
-    fn new(machine: &Machine, take: &'a Take, now_ms: u64, meter: &Meter) -> Result<Search<'a>, Reason> {
+    fn new(
+        machine: &Machine,
+        take: &'a TakeCommand,
+        now_ms: u64,
+        meter: &Meter,
+    ) -> Result<Search<'a>, Reason> {
         meter.charge(VERSION_COST * machine.versions.len());
         let condition = Condition::new(take.condition.as_deref(), machine, now_ms, meter)
             .map_err(|what| Reason::Condition { what })?;
@@ -181,8 +186,8 @@ impl<'a> Search<'a> {
 }
 
 /// Checks whether a `Take` command would fail for every instance, for example because its event is unknown. If so, returns the reason.
-fn refusal(machine: &Machine, take: &Take, payload: &Payload<'_>, meter: &Meter) -> Option<Reason> {
-    let (latest, Take { state, event, .. }) = (machine.latest(), take);
+fn refusal(machine: &Machine, take: &TakeCommand, payload: &Payload<'_>, meter: &Meter) -> Option<Reason> {
+    let (latest, TakeCommand { state, event, .. }) = (machine.latest(), take);
     let places = machine.places(state);
     let Some(place) = latest.state(state) else {
         return places.is_empty().then(|| unknown_state(latest, state));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_replica::state_machine::Context;
 
-use crate::command::{Command, Proposal};
+use crate::command::{Command, ProposeCommand};
 use crate::instance::{Instance, Stamp};
 use crate::meter::{Meter, RECORDS_PER_UNIT};
 use crate::reason::Reason;
@@ -25,7 +25,7 @@ impl Registry {
                     self.create(context, machine, id, given.as_deref(), meter)
                 }
                 Command::Propose(proposal) => {
-                    let Proposal { machine, id, .. } = &proposal;
+                    let ProposeCommand { machine, id, .. } = &proposal;
                     before.push(self.image(machine, id, meter));
                     self.propose(context, proposal, |data| Stamp::new(context, data), meter)
                 }

@@ -91,8 +91,8 @@ impl Webhooks {
         let before = self.0.get(&name);
         match change {
             WebhookChange::Set { url, filter, is_paused, cluster, place } => {
-                if before.is_none() && self.0.len() >= MAX_WEBHOOKS_LEN {
-                    return TableOutcome::LimitReached { max_len: MAX_WEBHOOKS_LEN };
+                if before.is_none() && self.0.len() >= MAX_WEBHOOKS {
+                    return TableOutcome::LimitReached { max_len: MAX_WEBHOOKS };
                 }
                 let (place, moved) = match (place, before) {
                     (None, Some(before)) => (before.place, before.moved),
@@ -254,7 +254,7 @@ fn decode_cluster(fields: &mut Fields<'_>) -> Result<u32, DecodeError> {
 }
 
 /// The maximum number of webhooks.
-pub const MAX_WEBHOOKS_LEN: usize = 100;
+pub const MAX_WEBHOOKS: usize = 100;
 /// The longest error that a webhook keeps, in bytes.
 pub const MAX_WEBHOOK_ERROR_BYTES: usize = 1_024;
 /// The maximum length of a webhook's URL, in bytes.

@@ -338,7 +338,6 @@ pub(crate) async fn within<T>(timeout: Option<Duration>, work: impl Future<Outpu
     }
 }
 
-
 #[cfg(test)]
 mod tests {
     use quorate::ProposeError;

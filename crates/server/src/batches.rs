@@ -10,7 +10,7 @@ use axum_core::body::Body;
 use axum_core::response::Response;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use quorate_api::batch::{Mutation};
+use quorate_api::batch::Mutation;
 use quorate_api::problem::ProblemCode;
 use tokio::sync::mpsc;
 

@@ -121,7 +121,7 @@ impl App {
         if let Some(word) = self.feed_word.get() {
             return *word;
         }
-        let birth_ms = self.node.read_stale(Registry::feed_birth_ms).await.map(|found| found.value);
+        let birth_ms = self.node.read_stale(Registry::feed_created_ms).await.map(|found| found.value);
         let (Ok(Some(birth_ms)), Ok(cluster)) = (birth_ms, self.cluster_id()) else { return 0 };
         *self.feed_word.get_or_init(|| word_of(&cluster, birth_ms))
     }

@@ -89,7 +89,7 @@ impl Readers {
         for event in &page.events {
             // A reader whose queue is full is unsubscribed. It then catches up by reading from the state machine.
             let keep = |one: &mut Subscription| {
-                !event.fits(&one.filter) || one.news.try_send(News::Event(event.clone())).is_ok()
+                !event.matches(&one.filter) || one.news.try_send(News::Event(event.clone())).is_ok()
             };
             if !self.of_instances.is_empty() {
                 let place = (event.machine.to_string(), event.id.to_string());

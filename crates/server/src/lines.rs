@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate::{ProposeError, Proposed};
-use quorate_api::batch::{BatchAnswer, BatchEnd, Mutation, LineResponse};
+use quorate_api::batch::{BatchAnswer, BatchEnd, LineResponse, Mutation};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::problem::{Problem, ProblemCode};
 use quorate_machine::{Command, Reply};

@@ -1,7 +1,7 @@
 //! Static types for the messages of the gRPC streams, which are faster than dynamic messages. A test compares them with `quorate.proto`.
 
 use bytes::Bytes;
-use quorate_api::batch::{BatchAnswer, Mutation, LineResponse};
+use quorate_api::batch::{BatchAnswer, LineResponse, Mutation};
 use quorate_api::outcome;
 use quorate_api::proposal::Expect;
 use serde_json::{Map, Value};

@@ -4,9 +4,7 @@ use axum_core::response::Response;
 use quorate_api::access::{AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow};
 use quorate_api::problem::ProblemCode;
 use quorate_api::signed::{AddKey, from_hex, to_hex};
-use quorate_machine::{
-    AccessChange, Command, Hash, Principal, PublicKey, Reply, Requester, TableOutcome,
-};
+use quorate_machine::{AccessChange, Command, Hash, Principal, PublicKey, Reply, Requester, TableOutcome};
 
 use crate::access::in_force;
 use crate::app::App;

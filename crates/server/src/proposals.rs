@@ -5,7 +5,7 @@ use quorate::Proposed;
 use quorate_api::access::roles_for;
 use quorate_api::header::QUORATE_SIGNATURE;
 use quorate_api::outcome::{Answer, Outcome};
-use quorate_machine::{Command, Proposal, Reply, Wish};
+use quorate_machine::{Command, ProposeCommand, Reply, Trigger};
 
 use crate::app::App;
 use crate::call::Call;
@@ -21,13 +21,13 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let command = match call.header(QUORATE_SIGNATURE)? {
         None => {
             let proposal = read(&call)?;
-            if matches!(proposal.wish, Wish::Force(_)) {
+            if matches!(proposal.trigger, Trigger::Force(_)) {
                 call.needs_operator(&machine, "sets a state by force")?;
                 let reason = proposal.data.as_deref().filter(|data| *data != r#"{"reason":""}"#);
                 call.needs_reason(reason)?;
             }
             let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
-            Command::Propose(Proposal { roles, ..proposal })
+            Command::Propose(ProposeCommand { roles, ..proposal })
         }
         Some(signature) => {
             let (signed, request_id) = Box::pin(signed::admit(&app, &call, signature)).await?;
@@ -46,8 +46,8 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     Ok(json(answer.outcome.meaning().status, &answer))
 }
 
-fn read(call: &Call) -> Result<Proposal, Failure> {
-    Proposal::read(call.path("machine"), call.path("id"), call.json()?).ok_or_else(|| {
+fn read(call: &Call) -> Result<ProposeCommand, Failure> {
+    ProposeCommand::from_request(call.path("machine"), call.path("id"), call.json()?).ok_or_else(|| {
         Failure::invalid_argument(
             "a proposal needs exactly one of `event` and `to`; `force` is allowed only with `to` and without `data`",
             r#"send {"event": "start"} or {"to": "Running"}"#,

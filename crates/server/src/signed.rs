@@ -37,7 +37,7 @@ pub(crate) async fn admit(
     })?;
     let text = String::from_utf8_lossy(&call.body).into_owned();
     let signed = SignedProposal { text, signature };
-    let statement = signed.read().map_err(|error| match error {
+    let statement = signed.parse().map_err(|error| match error {
         CheckError::Malformed { .. } => Failure::invalid_argument(error.to_string(), FORM),
         CheckError::TooLarge { .. } => {
             Failure::new(ProblemCode::TooLarge, error.to_string(), "send less data")

@@ -8,7 +8,7 @@ use quorate::{Proposed, RequestId, Stale};
 use quorate_api::access::roles_for;
 use quorate_api::header::QUORATE_AGE_MS;
 use quorate_api::take::{Deletion, TakeOutcome, Taken};
-use quorate_machine::{Command, Hash, Registry, Reply, Take, TakenReply};
+use quorate_machine::{Command, Hash, Registry, Reply, TakeCommand, TakenReply};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
     let quorate_api::take::Take { state, event, condition, data } = call.json()?;
     let data = data.map(|data| serde_json::Value::Object(data).to_string());
     let roles = call.caller.as_ref().map(|caller| roles_for(&caller.grants, &machine));
-    let take = Take { machine: machine.clone(), state, event, condition, data, roles };
+    let take = TakeCommand { machine: machine.clone(), state, event, condition, data, roles };
     let (line, actor) = (app.lines.of(&machine, &take.state), call.write_headers()?.actor);
     // A `take` call may make several proposals. Their request ids are derived from the call's request id, so a retry of the call uses the same ids.
     //
@@ -73,7 +73,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
                 let TakenReply { machine, id, committed, .. } = taken;
                 TakeOutcome::Taken(Taken { machine, id, committed, context })
             }
-            Ok(Proposed { reply: Reply::Nothing { index, .. }, .. }) => {
+            Ok(Proposed { reply: Reply::NoMatch { index, .. }, .. }) => {
                 attempt += 1;
                 match before {
                     None => before = Some(app.read_index().await?),
@@ -92,7 +92,7 @@ pub(crate) async fn submit(app: App, call: Call) -> Result<Response, Failure> {
 }
 
 /// Waits until the local state has an instance that the `take` request could get. This only reads; it proposes nothing.
-async fn appears(app: &App, take: &Take, actor: Option<&str>) {
+async fn appears(app: &App, take: &TakeCommand, actor: Option<&str>) {
     loop {
         let seen = app.node.inspect(|status| status.applied_index);
         if is_there(app, take, actor).await {
@@ -105,7 +105,7 @@ async fn appears(app: &App, take: &Take, actor: Option<&str>) {
 }
 
 /// Whether the local state has an instance that the `take` request could get.
-async fn is_there(app: &App, take: &Take, actor: Option<&str>) -> bool {
+async fn is_there(app: &App, take: &TakeCommand, actor: Option<&str>) -> bool {
     let (wanted, actor) = (take.clone(), actor.map(str::to_owned));
     let found = app
         .node

@@ -10,7 +10,7 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::proposal::Propose;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
-use quorate_machine::{Command, Proposal, Reply, Transacted};
+use quorate_machine::{Command, ProposeCommand, Reply, Transacted};
 
 use crate::app::App;
 use crate::call::Call;
@@ -51,8 +51,8 @@ pub(crate) fn command(caller: Option<&Arc<Caller>>, step: Mutation) -> Result<Co
     }
     let roles = caller.map(|caller| roles_for(&caller.grants, &machine));
     let propose = Propose { event, to, force: None, data, expect };
-    match Proposal::read(machine, id, propose).filter(|_| context.is_none()) {
-        Some(proposal) => Ok(Command::Propose(Proposal { roles, ..proposal })),
+    match ProposeCommand::from_request(machine, id, propose).filter(|_| context.is_none()) {
+        Some(proposal) => Ok(Command::Propose(ProposeCommand { roles, ..proposal })),
         None => Err(Failure::invalid_argument(
             "a proposal names either an event or a target state, not both, and has no `context`",
             r#"write {"machine":"job","id":"1","event":"start"}"#,

@@ -1,7 +1,7 @@
 //! Translates types of the node and of the registry into types of the HTTP interface, where they differ.
 
 use quorate::{ProposeError, Step, StepKind};
-use quorate_api::outcome::{Outcome, self, ExplainStep, Rejection, RejectionCode};
+use quorate_api::outcome::{self, ExplainStep, Outcome, Rejection, RejectionCode};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_machine::{CheckError, Command, Reply};
 use serde_json::{Map, Value};
@@ -45,7 +45,7 @@ pub(crate) fn line_outcome(reply: Reply) -> Result<Outcome, Failure> {
         Reply::Defined(_)
         | Reply::Table(_)
         | Reply::Taken(_)
-        | Reply::Nothing { .. }
+        | Reply::NoMatch { .. }
         | Reply::Deleted(_)
         | Reply::Dropped { .. }
         | Reply::Migrated(_)

@@ -18,8 +18,8 @@ use quorate_api::signed::to_hex;
 use quorate_api::webhooks::{SetWebhook, WebhookChanged, WebhookList, WebhookState, WebhookStatus};
 use quorate_client::{Breaker, BreakerPolicy, Jitter, RetryPolicy};
 use quorate_machine::{
-    Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Place, Registry, Reply, TableChanged,
-    TableOutcome, Webhook, WebhookChange,
+    Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Place, Registry, Reply, TableChanged, TableOutcome, Webhook,
+    WebhookChange,
 };
 use quorate_tls::ClientTls;
 use ring::hmac;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Limits, Registry, Reply, Wish};
+use quorate_machine::{Command, Limits, Registry, Reply, Trigger};
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
@@ -277,8 +277,9 @@ impl Append {
         if let Command::Create { id, .. } = command {
             format!("{value}, create {id}")
         } else if let Command::Propose(proposal) = command {
-            let (Wish::Event(wish) | Wish::State(wish) | Wish::Force(wish)) = &proposal.wish;
-            format!("{value}, {wish} {}", proposal.id)
+            let (Trigger::Event(trigger) | Trigger::State(trigger) | Trigger::Force(trigger)) =
+                &proposal.trigger;
+            format!("{value}, {trigger} {}", proposal.id)
         } else if is_job(command) {
             format!("{value}, {command:?}")
         } else {

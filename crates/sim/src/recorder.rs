@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_machine::{Command, Reply, Wish};
+use quorate_machine::{Command, Reply, Trigger};
 
 use crate::check::Violation;
 use crate::check::jobs::is_job;
@@ -33,7 +33,7 @@ impl Recorder {
             Some((id, Call::Create))
         } else if let Some(Command::Propose(proposal)) = command {
             let revision = proposal.expect.revision;
-            event(&proposal.wish).map(|event| (&proposal.id, Call::Propose { event, revision }))
+            event(&proposal.trigger).map(|event| (&proposal.id, Call::Propose { event, revision }))
         } else {
             None
         };
@@ -100,15 +100,15 @@ fn list(number: u32) -> Object {
     Object { kind: Kind::List, number: u64::from(number) }
 }
 
-fn event(wish: &Wish) -> Option<Event> {
-    match wish {
-        Wish::Event(event) => match event.as_str() {
+fn event(trigger: &Trigger) -> Option<Event> {
+    match trigger {
+        Trigger::Event(event) => match event.as_str() {
             "start" => Some(Event::Start),
             "stop" => Some(Event::Stop),
             "reset" => Some(Event::Reset),
             _ => None,
         },
-        Wish::State(_) | Wish::Force(_) => None,
+        Trigger::State(_) | Trigger::Force(_) => None,
     }
 }
 

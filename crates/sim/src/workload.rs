@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Expect, Proposal, Reply, Wish};
+use quorate_machine::{Command, Expect, ProposeCommand, Reply, Trigger};
 use quorate_raft::types::{Index, NodeId};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
@@ -279,10 +279,10 @@ impl Client {
             let event = *self.rng.pick(&["start", "stop", "reset"]).expect("three events");
             let revision = self.rng.chance(300).then_some(self.shared_revision);
             let expect = Expect { revision, state: None };
-            Command::Propose(Proposal {
+            Command::Propose(ProposeCommand {
                 machine,
                 id,
-                wish: Wish::Event(event.into()),
+                trigger: Trigger::Event(event.into()),
                 data: None,
                 expect,
                 roles: None,
@@ -314,10 +314,10 @@ impl Client {
             _ => "reset",
         };
         let expect = Expect { revision: Some(self.value_last - 1), state: None };
-        Command::Propose(Proposal {
+        Command::Propose(ProposeCommand {
             machine,
             id,
-            wish: Wish::Event(event.into()),
+            trigger: Trigger::Event(event.into()),
             data: None,
             expect,
             roles: None,

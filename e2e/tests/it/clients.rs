@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use quorate_api::batch::{Mutation};
+use quorate_api::batch::Mutation;
 use quorate_api::feed::EventFilter;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_api::history::HistoryKind;
-use quorate_api::outcome::{Outcome, self};
+use quorate_api::outcome::{self, Outcome};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_client::{Client, ClientError};
 use quorate_sim::check::linearizable::history::{
@@ -294,7 +294,9 @@ pub(crate) fn told_of_proposal(answer: &Result<outcome::Answer, ClientError>) ->
         Ok(answer) => match &answer.outcome {
             Outcome::Committed(moved) => Some(Answer::Moved(standing(&moved.to, moved.revision))),
             Outcome::Rejected(rejection) => Some(rejected(rejection)),
-            other @ (Outcome::Created(_) | Outcome::Ignored(_)) => panic!("unexpected for `lifecycle`: {other:?}"),
+            other @ (Outcome::Created(_) | Outcome::Ignored(_)) => {
+                panic!("unexpected for `lifecycle`: {other:?}")
+            }
         },
         Err(error) => refused(error),
     }

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use quorate_api::batch::{BatchAnswer, Mutation};
-use quorate_api::outcome::Outcome;
 use quorate_api::instance::CreateInstance;
+use quorate_api::outcome::Outcome;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError, DefinitionFormat, RequestId, WriteOptions};
@@ -29,7 +29,9 @@ async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions)
     let propose = Propose { event: Some(event.to_owned()), ..Propose::default() };
     match client.propose("lifecycle", id, &propose, options).await.expect("a quorum is there").outcome {
         Outcome::Committed(committed) => committed.index,
-        other @ (Outcome::Created(_) | Outcome::Ignored(_) | Outcome::Rejected(_)) => panic!("{event}: {other:?}"),
+        other @ (Outcome::Created(_) | Outcome::Ignored(_) | Outcome::Rejected(_)) => {
+            panic!("{event}: {other:?}")
+        }
     }
 }
 
@@ -115,8 +117,7 @@ async fn a_request_whose_answer_was_evicted_is_not_applied_again() {
         };
         let lines: Vec<_> = (0..BATCH_LEN).map(line).collect();
         for answer in client.propose_all(&lines).await.expect("a quorum is there") {
-            let applied =
-                matches!(answer, BatchAnswer::Outcome(Outcome::Created(_) | Outcome::Committed(_)));
+            let applied = matches!(answer, BatchAnswer::Outcome(Outcome::Created(_) | Outcome::Committed(_)));
             assert!(applied, "{answer:?}");
         }
     }

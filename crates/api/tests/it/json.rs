@@ -4,7 +4,7 @@ use quorate_api::cluster::{ClusterStatus, Health, SessionOpened};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, Instance, ListPage};
-use quorate_api::outcome::{Outcome, Answer};
+use quorate_api::outcome::{Answer, Outcome};
 use quorate_api::problem::{Problem, ProblemCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -11,7 +11,7 @@ use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::meaning::Exit;
 use quorate_api::signed::{PURPOSE, SignedText, from_hex};
 use quorate_client::SigningKey;
-use quorate_machine::is_signed;
+use quorate_machine::verify_signature;
 
 use crate::args::KeyCommand;
 use crate::context::Context;
@@ -110,7 +110,7 @@ fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(Str
     let Some(proof) = &record.signed else { return Ok(None) };
     let key = from_hex(&proof.public_key).ok_or("the public key is malformed")?;
     let signature = from_hex(&proof.signature).ok_or("the signature is malformed")?;
-    if !is_signed(&key, &proof.text, &signature) {
+    if !verify_signature(&key, &proof.text, &signature) {
         return Err("it does not match the text and the key");
     }
     let text: SignedText =

@@ -2,7 +2,7 @@
 
 use quorate::{Context, EntryId, Index, StateMachine, Term};
 use quorate_api::meaning::Exit;
-use quorate_machine::{Command, Definition, Proposal, Registry, Reply, Wish};
+use quorate_machine::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -70,10 +70,10 @@ pub(crate) fn rehearse(
         if let Some(data) = data {
             json_object(&format!("--run: {event}"), data)?;
         }
-        let proposal = Proposal {
+        let proposal = ProposeCommand {
             machine: stage.machine.to_owned(),
             id: ID.to_owned(),
-            wish: Wish::Event(event.to_owned()),
+            trigger: Trigger::Event(event.to_owned()),
             data: data.map(str::to_owned),
             expect: Default::default(),
             roles: None,

@@ -1,10 +1,10 @@
 //! The commands `take`, `transact` and `delete`.
 
+use quorate_api::batch::Mutation;
 use quorate_api::meaning::Exit;
+use quorate_api::outcome::Outcome;
 use quorate_api::take::{Deletion, Take, TakeOutcome};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
-use quorate_api::batch::Mutation;
-use quorate_api::outcome::Outcome;
 use quorate_client::WriteOptions;
 
 use crate::args::{DeleteArgs, Repetition, TakeArgs, TransactArgs};

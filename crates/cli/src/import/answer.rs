@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_api::batch::{BatchAnswer, Mutation};
-use quorate_api::outcome::Outcome;
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
 use quorate_api::meaning::Exit;
+use quorate_api::outcome::Outcome;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError};

@@ -160,9 +160,7 @@ impl<'a> Runner<'a> {
         if std::mem::take(&mut row.creates) && !is_refused {
             // A repeated import gets the stored reply `Created` again. Count the instance as new only if it was created after this import began.
             match outcome {
-                Some(Outcome::Created(created)) if created.index > self.begun_at => {
-                    self.counts.created += 1
-                }
+                Some(Outcome::Created(created)) if created.index > self.begun_at => self.counts.created += 1,
                 Some(_) | None => self.counts.existed += 1,
             }
             self.ready.push_back(row);

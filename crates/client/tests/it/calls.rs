@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_api::batch::{BatchAnswer, Mutation};
-use quorate_api::outcome::Outcome;
 use quorate_api::feed::EventFilter;
+use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{

@@ -1,6 +1,6 @@
 //! Tests of the limits on the memory and CPU time that commands can use.
 
-use quorate_machine::{Command, Limits, Take};
+use quorate_machine::{Command, Limits, TakeCommand};
 
 use crate::contexts::{MINUTE_MS, ORDER, create, delete, driver};
 use crate::support::{Driver, told};
@@ -58,7 +58,7 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     }
     let answer = driver.line("propose heavy/1 go");
     assert!(answer.starts_with("cost_exceeded: the expression costs too much"), "{answer}");
-    let take = Take {
+    let take = TakeCommand {
         machine: "heavy".into(),
         state: "New".into(),
         event: "go".into(),

@@ -6,18 +6,18 @@ use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection, Reje
 use quorate_api::proposal::Expect;
 use quorate_machine::{
     AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, Hash, InstanceState,
-    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, Principal, Proposal, PublicKey, Reason, Rejected, Reply,
-    SignatureFault, SignedProposal, TableChanged, TableOutcome, Wish,
+    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply,
+    SignatureError, SignedProposal, TableChanged, TableOutcome, Trigger,
 };
 use quorate_replica::state_machine::Codec;
 
 use crate::support::through_codec;
 
-fn proposal(wish: Wish) -> Proposal {
-    Proposal {
+fn proposal(trigger: Trigger) -> ProposeCommand {
+    ProposeCommand {
         machine: "job".to_owned(),
         id: "a/7".to_owned(),
-        wish,
+        trigger,
         data: Some("{\"a\":1}".to_owned()),
         expect: Expect { revision: Some(u64::MAX), state: Some("Init".to_owned()) },
         roles: None,
@@ -26,11 +26,15 @@ fn proposal(wish: Wish) -> Proposal {
 
 fn commands() -> Vec<Command> {
     let definition = Definition::lifecycle();
-    let bare = Proposal { data: None, expect: Expect::default(), ..proposal(Wish::State("Done".to_owned())) };
+    let bare = ProposeCommand {
+        data: None,
+        expect: Expect::default(),
+        ..proposal(Trigger::State("Done".to_owned()))
+    };
     vec![
         Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() },
         Command::Create { machine: "job".to_owned(), id: "ä".to_owned(), context: None },
-        Command::Propose(proposal(Wish::Event("start".to_owned()))),
+        Command::Propose(proposal(Trigger::Event("start".to_owned()))),
         Command::Propose(bare),
         Command::Access(AccessChange::Revoke { name: "ann".to_owned() }),
         Command::Access(AccessChange::Add {
@@ -100,7 +104,7 @@ fn replies() -> Vec<Reply> {
         Reason::Conflict { expected_state, expected_revision: None, state, revision },
         Reason::Malformed,
         Reason::TooLarge,
-        Reason::Signature(SignatureFault::Repeated),
+        Reason::Signature(SignatureError::Repeated),
     ];
     replies.extend(reasons.map(|reason| rejected(reason, Some(instance.clone()))));
     replies.extend(RejectionCode::TABLE.map(|(code, ..)| rejected(Reason::Other(code), None)));
@@ -125,7 +129,7 @@ fn every_command_and_reply_is_read_back_as_it_was_written() {
 #[test]
 fn the_bytes_of_a_proposal_are_these() {
     let mut bytes = Vec::new();
-    Command::Propose(proposal(Wish::Event("start".to_owned()))).encode(&mut bytes);
+    Command::Propose(proposal(Trigger::Event("start".to_owned()))).encode(&mut bytes);
     let expected = b"\x01\x03\x01\x03job\x02\x03a/7\x03\x05start\x05\x07{\"a\":1}\
         \x06\x0a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\x07\x04Init";
     assert_eq!(bytes, expected);
@@ -145,9 +149,9 @@ fn a_later_versions_field_is_skipped_or_refused_by_its_number() {
 
 #[test]
 fn what_could_never_be_accepted_is_refused_before_the_log() {
-    let event = |name: &str| Command::Propose(proposal(Wish::Event(name.to_owned())));
+    let event = |name: &str| Command::Propose(proposal(Trigger::Event(name.to_owned())));
     let with_data = |data: String| {
-        Command::Propose(Proposal { data: Some(data), ..proposal(Wish::Event("go".to_owned())) })
+        Command::Propose(ProposeCommand { data: Some(data), ..proposal(Trigger::Event("go".to_owned())) })
     };
     let create = |machine: &str, id: &str| Command::Create {
         machine: machine.to_owned(),

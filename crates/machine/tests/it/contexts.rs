@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, Filter, Limits, Registry, Reply, Take};
+use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::snapshot::bytes_of;
@@ -144,7 +144,7 @@ fn a_transition_for_a_role_is_refused_to_callers_without_it() {
 }
 
 fn take(driver: &mut Driver, state: &str, event: &str, condition: Option<&str>) -> String {
-    told(&driver.apply(&Command::Take(Take {
+    told(&driver.apply(&Command::Take(TakeCommand {
         machine: "order".to_owned(),
         state: state.to_owned(),
         event: event.to_owned(),

@@ -2,7 +2,7 @@
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
-use quorate_machine::{Decision, Definition, Meter, Payload, StateId, Subject, Wish, fire};
+use quorate_machine::{Decision, Definition, Meter, Payload, StateId, Subject, Trigger, fire};
 
 use crate::support::definition;
 
@@ -22,19 +22,19 @@ on.end = "End"
 type = "final"
 "#;
 
-/// Decides the proposal `wish` for an instance in `state` at revision 7, and compares the decision with `expected`.
-fn check(state: &str, wish: &str, expect: (Option<u64>, Option<&str>), expected: &str) {
+/// Decides the proposal `trigger` for an instance in `state` at revision 7, and compares the decision with `expected`.
+fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expected: &str) {
     let definition = definition(MACHINE);
     let state = definition.state(state).unwrap();
-    let wish = match wish.strip_prefix('>') {
-        Some(target) => Wish::State(target.to_owned()),
-        None => Wish::Event(wish.to_owned()),
+    let trigger = match trigger.strip_prefix('>') {
+        Some(target) => Trigger::State(target.to_owned()),
+        None => Trigger::Event(trigger.to_owned()),
     };
     let expect = Expect { revision: expect.0, state: expect.1.map(str::to_owned) };
     let told = match fire(
         &definition,
         &Subject::at(state, 7, &Meter::default()),
-        &wish,
+        &trigger,
         &Payload::new(None),
         &expect,
     ) {
@@ -115,7 +115,7 @@ fn every_small_machine_does_what_its_table_says() {
                     target => Ok(Some((*event, states[target - 2]))),
                 };
                 assert_eq!(
-                    decide(&definition, state, &Wish::Event((*event).to_owned())),
+                    decide(&definition, state, &Trigger::Event((*event).to_owned())),
                     expected,
                     "{source}"
                 );
@@ -124,7 +124,7 @@ fn every_small_machine_does_what_its_table_says() {
                 let first = (0..2).find(|e| cell(s, *e) == t + 2);
                 let expected = first.map(|e| Some((events[e], *target))).ok_or(RejectionCode::NoTransition);
                 assert_eq!(
-                    decide(&definition, state, &Wish::State((*target).to_owned())),
+                    decide(&definition, state, &Trigger::State((*target).to_owned())),
                     expected,
                     "{source}"
                 );
@@ -136,13 +136,13 @@ fn every_small_machine_does_what_its_table_says() {
 fn decide<'a>(
     definition: &'a Definition,
     state: &str,
-    wish: &Wish,
+    trigger: &Trigger,
 ) -> Result<Option<(&'a str, &'a str)>, RejectionCode> {
     let state: StateId = definition.state(state).unwrap();
     match fire(
         definition,
         &Subject::at(state, 1, &Meter::default()),
-        wish,
+        trigger,
         &Payload::new(None),
         &Expect::default(),
     ) {

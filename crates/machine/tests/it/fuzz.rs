@@ -2,7 +2,7 @@
 //! `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it fuzz`.
 
 use quorate_api::proposal::Expect;
-use quorate_machine::{Command, Filter, Format, Proposal, Registry, Take, Wish, parse};
+use quorate_machine::{Command, Filter, Format, ProposeCommand, Registry, TakeCommand, Trigger, parse};
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
@@ -59,16 +59,19 @@ fn play(random: &mut Random) -> bool {
         let (machine, id) = (definition.name().to_owned(), id.to_owned());
         let context = Some(json!({ "n": number(random), "l": vec![number(random); 3] }).to_string());
         apply(&mut registry, Command::Create { machine: machine.clone(), id: id.clone(), context });
-        let wish = Wish::Event("go".to_owned());
+        let trigger = Trigger::Event("go".to_owned());
         let data = Some(json!({ "x": any_value(random), "s": name }).to_string());
         let expect = Expect::default();
-        apply(&mut registry, Command::Propose(Proposal { machine, id, wish, data, expect, roles: None }));
+        apply(
+            &mut registry,
+            Command::Propose(ProposeCommand { machine, id, trigger, data, expect, roles: None }),
+        );
     }
     let (machine, condition) = (definition.name().to_owned(), Some(expression(random, "bool", 4)));
     let filter = Filter { condition: condition.clone(), ..Filter::default() };
     let _ = registry.list(&machine, &filter, 10, None);
     let (state, event, data) = ("A".to_owned(), "go".to_owned(), Some(json!({ "x": 1 }).to_string()));
-    apply(&mut registry, Command::Take(Take { machine, state, event, condition, data, roles: None }));
+    apply(&mut registry, Command::Take(TakeCommand { machine, state, event, condition, data, roles: None }));
     true
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quorate_api::proposal::Expect;
-use quorate_machine::{Command, Limits, Proposal, Reply, Wish};
+use quorate_machine::{Command, Limits, ProposeCommand, Reply, Trigger};
 
 use crate::support::Driver;
 
@@ -35,10 +35,10 @@ fn check(rows: &Path, definition: &str) {
                 context: None,
             });
         }
-        let proposal = Proposal {
+        let proposal = ProposeCommand {
             machine: "incident".to_owned(),
             id: id.to_owned(),
-            wish: Wish::State(to.to_owned()),
+            trigger: Trigger::State(to.to_owned()),
             data: None,
             expect: Expect::default(),
             roles: None,

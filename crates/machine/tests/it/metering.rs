@@ -3,7 +3,7 @@
 //! The tests count work instead of timing it: the bytes that `apply` allocates (a measure that does not depend on the meter under test), and the
 //! number of instances that one entry handles.
 
-use quorate_machine::{Command, Limits, Migrated, Reply, Take};
+use quorate_machine::{Command, Limits, Migrated, Reply, TakeCommand};
 use serde_json::json;
 
 use crate::contexts::MINUTE_MS;
@@ -35,7 +35,14 @@ fn measure(driver: &mut Driver, command: &Command) -> (String, u64) {
 
 fn take(condition: Option<&str>, data: Option<String>) -> Command {
     let (machine, state, event) = ("m".to_owned(), "A".to_owned(), "go".to_owned());
-    Command::Take(Take { machine, state, event, condition: condition.map(str::to_owned), data, roles: None })
+    Command::Take(TakeCommand {
+        machine,
+        state,
+        event,
+        condition: condition.map(str::to_owned),
+        data,
+        roles: None,
+    })
 }
 
 fn migrate(driver: &mut Driver, after: Option<String>) -> Migrated {

@@ -38,12 +38,12 @@ fn line(verb: u8, id: u8, rest: u8) -> String {
         "back state=B",
         "stay data={\"a\":1}",
     ];
-    let wish = wishes[usize::from(rest) % wishes.len()];
+    let trigger = wishes[usize::from(rest) % wishes.len()];
     match verb {
         0 => format!("create job/{id}"),
         1 => format!("create lifecycle/{id}"),
         2 => format!("propose lifecycle/{id} {}", ["start", "stop", "reset"][usize::from(rest) % 3]),
-        _ => format!("propose job/{id} {wish}"),
+        _ => format!("propose job/{id} {trigger}"),
     }
 }
 

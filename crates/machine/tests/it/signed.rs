@@ -3,7 +3,7 @@
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::signed::{PURPOSE, SignedText, to_hex};
 use quorate_machine::{
-    AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, SignedProposal, is_signed,
+    AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, SignedProposal, verify_signature,
 };
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::StateMachine;
@@ -52,7 +52,7 @@ fn sign(text: &SignedText, seed: u8) -> SignedProposal {
 
 /// Applies a signed proposal. As on a real node, the request id is derived from the signer and the idempotency key in the signed text.
 fn apply(driver: &mut Driver, signed: &SignedProposal) -> String {
-    driver.request_id = signed.read().ok().map(|statement| statement.request_id());
+    driver.request_id = signed.parse().ok().map(|statement| statement.request_id());
     let reply = driver.apply(&Command::Signed(signed.clone()));
     driver.request_id = None;
     told(&reply)
@@ -81,7 +81,7 @@ fn cluster() -> Driver {
 #[test]
 fn the_request_id_of_a_signed_proposal_never_changes() {
     let key = "252b2e6afcd6f1efcbc60774122f587b1e639c4785f15cd7c7dbbbe4c548be3e";
-    assert_eq!(sign(&start(), 1).read().unwrap().request_id(), RequestId::Key(key.into()));
+    assert_eq!(sign(&start(), 1).parse().unwrap().request_id(), RequestId::Key(key.into()));
 }
 
 #[test]
@@ -178,6 +178,7 @@ fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
     let proof = started.signed.as_ref().unwrap();
     assert_eq!((&proof.text, &proof.public_key), (&signed.text, &to_hex(&public(1))));
     assert!(
-        is_signed(&public(1), &proof.text, &signed.signature) && proof.signature == to_hex(&signed.signature)
+        verify_signature(&public(1), &proof.text, &signed.signature)
+            && proof.signature == to_hex(&signed.signature)
     );
 }

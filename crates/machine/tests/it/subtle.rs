@@ -1,7 +1,7 @@
 //! Tests for edge cases of declared machines, for example in timeouts, transactions and migrations. Each test was added because the other tests
 //! missed a deliberately inserted bug.
 
-use quorate_machine::{Command, Format, Limits, Take, parse};
+use quorate_machine::{Command, Format, Limits, TakeCommand, parse};
 
 use crate::contexts::{MINUTE_MS, create, driver};
 use crate::support::{Driver, propose, told};
@@ -37,9 +37,9 @@ fn plan(context: &str) -> Driver {
     driver
 }
 
-fn take(machine: &str, state: &str, event: &str, roles: Option<Vec<String>>) -> Take {
+fn take(machine: &str, state: &str, event: &str, roles: Option<Vec<String>>) -> TakeCommand {
     let (machine, state, event) = (machine.to_owned(), state.to_owned(), event.to_owned());
-    Take { machine, state, event, condition: None, data: None, roles }
+    TakeCommand { machine, state, event, condition: None, data: None, roles }
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_take_tells_the_worker_its_mistake() {
     create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#);
     let mut pay = |data: Option<&str>| {
         let data = data.map(str::to_owned);
-        told(&driver.apply(&Command::Take(Take { data, ..take("order", "New", "pay", None) })))
+        told(&driver.apply(&Command::Take(TakeCommand { data, ..take("order", "New", "pay", None) })))
     };
     assert!(pay(None).starts_with("payload_invalid"));
     assert_eq!(pay(Some(r#"{"amount":5}"#)), "nothing");
@@ -126,7 +126,7 @@ fn a_take_that_costs_too_much_does_not_say_that_there_is_nothing() {
         driver.apply(&Command::Create { machine, id, context });
     }
     let condition = Some("99 in ctx.l".to_owned());
-    let wanted = Take { condition, ..take("plan", "A", "look", None) };
+    let wanted = TakeCommand { condition, ..take("plan", "A", "look", None) };
     assert!(driver.registry.would_take(&wanted, None, driver.now_ms()), "a waiting call must ask");
     assert!(told(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
 }

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    Command, DefineOutcome, Definition, Format, Limits, Migrated, Proposal, Registry, Rejected, Reply,
-    Transacted, Wish, parse,
+    Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry, Rejected, Reply,
+    Transacted, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
@@ -104,11 +104,11 @@ pub(crate) fn definition(toml: &str) -> std::sync::Arc<Definition> {
 pub(crate) fn propose(line: &str) -> Command {
     let mut words = line.split(' ');
     let (machine, id) = words.next().unwrap().split_once('/').unwrap();
-    let wish = words.next().unwrap();
-    let wish = match (wish.strip_prefix('>'), wish.strip_prefix('!')) {
-        (Some(state), _) => Wish::State(state.to_owned()),
-        (_, Some(state)) => Wish::Force(state.to_owned()),
-        (None, None) => Wish::Event(wish.to_owned()),
+    let trigger = words.next().unwrap();
+    let trigger = match (trigger.strip_prefix('>'), trigger.strip_prefix('!')) {
+        (Some(state), _) => Trigger::State(state.to_owned()),
+        (_, Some(state)) => Trigger::Force(state.to_owned()),
+        (None, None) => Trigger::Event(trigger.to_owned()),
     };
     let (mut expect, mut data) = (Expect::default(), None);
     for word in words {
@@ -119,10 +119,10 @@ pub(crate) fn propose(line: &str) -> Command {
             other => panic!("no option {other:?}"),
         }
     }
-    Command::Propose(Proposal {
+    Command::Propose(ProposeCommand {
         machine: machine.to_owned(),
         id: id.to_owned(),
-        wish,
+        trigger,
         data,
         expect,
         roles: None,
@@ -167,7 +167,7 @@ pub(crate) fn told(reply: &Reply) -> String {
                 taken.context.as_deref().unwrap_or("large")
             )
         }
-        Reply::Nothing { .. } => "nothing".to_owned(),
+        Reply::NoMatch { .. } => "nothing".to_owned(),
         Reply::Dropped { .. } => "dropped".to_owned(),
         Reply::Migrated(migrated) => {
             let why = |(id, rejected): &(String, Rejected)| format!("; {id}: {}", rejected.reason.detail());

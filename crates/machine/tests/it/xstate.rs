@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
 use quorate_api::proposal::Expect;
-use quorate_machine::{Command, Format, Proposal, Registry, Reply, Wish, parse};
+use quorate_machine::{Command, Format, ProposeCommand, Registry, Reply, Trigger, parse};
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
@@ -162,8 +162,9 @@ fn play(definition: &Value, steps: &[Value]) -> Vec<String> {
         } else {
             let data = Some(json!({ "x": step["x"] }).to_string());
             let (machine, id) = ("m".to_owned(), "1".to_owned());
-            let wish = Wish::Event(step["event"].as_str().unwrap().to_owned());
-            let proposal = Proposal { machine, id, wish, data, expect: Expect::default(), roles: None };
+            let trigger = Trigger::Event(step["event"].as_str().unwrap().to_owned());
+            let proposal =
+                ProposeCommand { machine, id, trigger, data, expect: Expect::default(), roles: None };
             let reply = registry.apply(&next(now_ms), Command::Propose(proposal));
             assert!(matches!(reply, Reply::Committed(_) | Reply::Rejected(_)), "{reply:?}");
         }

@@ -2,8 +2,8 @@
 //! delete and migrate a few jobs. The model gets the same commands in log order, and must produce the same answers and jobs.
 
 use quorate_machine::{
-    Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, Place, Proposal, Registry, Reply, Take,
-    Wish, parse,
+    Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, Place, ProposeCommand, Registry, Reply,
+    TakeCommand, Trigger, parse,
 };
 use quorate_raft::types::Index;
 
@@ -223,14 +223,14 @@ impl Jobs {
         Ok("created".to_owned())
     }
 
-    fn propose(&mut self, proposal: &Proposal, now_ms: u64) -> Result<String, &'static str> {
+    fn propose(&mut self, proposal: &ProposeCommand, now_ms: u64) -> Result<String, &'static str> {
         self.time_out(&proposal.id, now_ms);
         let place = self.place(&proposal.id)?;
-        let to = match &proposal.wish {
-            Wish::Event(event) => {
+        let to = match &proposal.trigger {
+            Trigger::Event(event) => {
                 self.fire(place, event, proposal.data.as_deref().unwrap_or_default(), now_ms)?
             }
-            Wish::Force(state) | Wish::State(state) => {
+            Trigger::Force(state) | Trigger::State(state) => {
                 let job = &mut self.jobs[place];
                 if !STATES.contains(&state.as_str()) && *state != first(job.version) {
                     return Err("no_transition");
@@ -243,7 +243,7 @@ impl Jobs {
         Ok(format!("moved to {to}"))
     }
 
-    fn take(&mut self, take: &Take, now_ms: u64) -> Result<String, &'static str> {
+    fn take(&mut self, take: &TakeCommand, now_ms: u64) -> Result<String, &'static str> {
         let is_used = self.jobs.iter().any(|job| job.state == take.state);
         if take.state != first(self.newest) && !is_used {
             return Err("no_transition");
@@ -409,7 +409,7 @@ fn told(reply: &Reply) -> String {
         Reply::Committed(committed) => format!("moved to {}", committed.to),
         Reply::Rejected(rejected) => rejected.reason.code().as_str().to_owned(),
         Reply::Taken(taken) => format!("took {}", taken.id),
-        Reply::Nothing { .. } => "nothing".to_owned(),
+        Reply::NoMatch { .. } => "nothing".to_owned(),
         Reply::Deleted(_) => "deleted".to_owned(),
         Reply::Transacted(transacted) => match transacted.failed {
             Some(place) => format!("step {place} failed"),
@@ -446,7 +446,7 @@ pub(crate) fn next_command(rng: &mut Rng, newest: u64) -> Command {
     let machine = MACHINE.to_owned();
     match rng.below(100) {
         0..40 => next_step(rng),
-        40..60 => Command::Take(Take {
+        40..60 => Command::Take(TakeCommand {
             machine,
             state: first(if rng.chance(100) { 3 - newest } else { newest }).to_owned(),
             event: "start".to_owned(),
@@ -474,13 +474,13 @@ fn next_step(rng: &mut Rng) -> Command {
         *rng.pick(&["start", "start", "progress", "touch", "finish", "retry"]).expect("there are events");
     let data =
         (event == "finish" && rng.chance(900)).then(|| format!(r#"{{"result":{}}}"#, rng.between(1, 3)));
-    let wish = if rng.chance(30) {
-        Wish::Force((*rng.pick(&["Failed", "Running", "Waiting"]).expect("there are states")).to_owned())
+    let trigger = if rng.chance(30) {
+        Trigger::Force((*rng.pick(&["Failed", "Running", "Waiting"]).expect("there are states")).to_owned())
     } else {
-        Wish::Event(event.to_owned())
+        Trigger::Event(event.to_owned())
     };
-    let data = data.filter(|_| matches!(wish, Wish::Event(_)));
-    Command::Propose(Proposal { machine, id, wish, data, expect: Expect::default(), roles: None })
+    let data = data.filter(|_| matches!(trigger, Trigger::Event(_)));
+    Command::Propose(ProposeCommand { machine, id, trigger, data, expect: Expect::default(), roles: None })
 }
 
 fn next_id(rng: &mut Rng) -> String {

@@ -8,11 +8,11 @@ use quorate_api::meaning::Exit;
 use quorate_client::{Client, ClientConfig, RetryPolicy};
 use quorate_machine::did_you_mean;
 
-use crate::args::Common;
-use crate::failure::Failure;
+use crate::error::Failure;
+use crate::options::Common;
 use crate::output::Output;
-use crate::pages::PAGE_LEN;
-use crate::waiting::tell_reason;
+use crate::output::pages::PAGE_LEN;
+use crate::status::tell_reason;
 
 /// The time limit of a call, unless the user chose another one.
 const TIMEOUT: Duration = Duration::from_secs(10);

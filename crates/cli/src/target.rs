@@ -1,6 +1,6 @@
 //! Parses `MACHINE/ID`. The first `/` is the separator, so an id may contain more slashes.
 
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// A parsed `MACHINE/ID` argument, which names one instance of a state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]

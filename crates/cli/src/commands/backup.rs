@@ -2,7 +2,8 @@
 //! It is read and written in small parts, so its size does not matter.
 
 use std::fs::{File, Metadata};
-use std::io::{self, IsTerminal, Write};
+use std::io;
+use std::io::{IsTerminal, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
@@ -15,12 +16,55 @@ use quorate_machine::{MAX_FEATURE_LEVEL, snapshot_totals};
 use quorate_wal::{LogError, RealDisk, SnapshotFile};
 use serde::Serialize;
 
-use crate::args::Common;
-use crate::commands::recover::show_cluster;
+use crate::commands::node::recover::show_cluster;
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::error::Failure;
+use crate::options::Common;
+use crate::output::stderr::{note, set_bar};
 use crate::output::{Output, entry, moment, number};
-use crate::stderr::{note, set_bar};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum BackupCommand {
+    /// Back up a running cluster; the backup has every write that was acknowledged before this command
+    Create {
+        /// The new file [default: quorate-TIME.backup]
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        /// Replace the file if it exists
+        #[arg(long)]
+        overwrite: bool,
+    },
+    /// Check every byte of a backup, and show what it holds
+    Verify {
+        /// The path of the backup file to check
+        file: PathBuf,
+    },
+    /// Make a new cluster from a backup
+    Restore {
+        /// The path of the backup file to restore
+        file: PathBuf,
+        /// The data directory to create for the first node of the new cluster. The directory must not exist yet
+        #[arg(long, value_name = "NEW-DIR")]
+        data_dir: PathBuf,
+        /// The id of the first node; with TLS, one whose certificate you have [default: the lowest id of a voter in the backup]
+        #[arg(long)]
+        id: Option<u64>,
+    },
+}
+
+pub(crate) async fn run(
+    output: &mut Output,
+    common: &Common,
+    command: BackupCommand,
+) -> Result<Exit, Failure> {
+    match command {
+        BackupCommand::Create { file, overwrite } => {
+            create(&mut Context::new(common)?, common, file, overwrite).await
+        }
+        BackupCommand::Verify { file } => verify(output, &file),
+        BackupCommand::Restore { file, data_dir, id } => restore(output, &file, &data_dir, id),
+    }
+}
 
 /// The summary of a backup file that `backup create` and `backup verify` print.
 #[derive(Serialize)]
@@ -38,7 +82,7 @@ struct Contents {
 }
 
 /// Runs `backup create`. It downloads into `FILE.part`, verifies that file, and only then renames it.
-pub(crate) async fn create(
+async fn create(
     context: &mut Context,
     common: &Common,
     file: Option<PathBuf>,
@@ -77,17 +121,12 @@ pub(crate) async fn create(
 }
 
 /// Runs `backup verify`: checks the whole backup file and prints its summary.
-pub(crate) fn verify(output: &mut Output, path: &Path) -> Result<Exit, Failure> {
+fn verify(output: &mut Output, path: &Path) -> Result<Exit, Failure> {
     show(output, &read(path, Level::supported_with(MAX_FEATURE_LEVEL))?)
 }
 
 /// Runs `backup restore`: creates the data directory of a new cluster from a backup file.
-pub(crate) fn restore(
-    output: &mut Output,
-    path: &Path,
-    data_dir: &Path,
-    id: Option<u64>,
-) -> Result<Exit, Failure> {
+fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -> Result<Exit, Failure> {
     let checked = |id| {
         quorate::NodeId::checked(id).ok_or_else(|| Failure::usage(format!("--id {id}: invalid node id")))
     };

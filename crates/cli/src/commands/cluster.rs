@@ -4,14 +4,64 @@ use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged};
 use quorate_api::diagnosis::findings;
 use quorate_api::meaning::Exit;
 
-use crate::args::OutputFormat;
 use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{counted, number};
-use crate::stderr::{note, warn};
+use crate::error::Failure;
+use crate::output::stderr::{note, warn};
+use crate::output::{OutputFormat, counted, number};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum ClusterCommand {
+    /// Show the state of every node
+    Status,
+    /// Add a node, which you start with `quorate server --join`; it becomes a voter when it has caught up
+    Add {
+        /// The address at which the other nodes reach the new node
+        #[arg(value_name = "HOST:PORT")]
+        peer: String,
+        /// The node id, higher than every id that was ever used [default: the next one]
+        #[arg(long, value_name = "N")]
+        id: Option<u64>,
+        /// Add the node as a learner: it has no vote until it is promoted
+        #[arg(long)]
+        learner: bool,
+        /// The voter that the new node replaces when it has caught up; the new node needs another address
+        #[arg(long, value_name = "NODE", conflicts_with = "learner")]
+        replaces: Option<u64>,
+    },
+    /// Make a learner a voter when it has caught up
+    Promote {
+        /// The node id
+        node: u64,
+    },
+    /// Remove a node forever; its id is never used again
+    Remove {
+        /// The node id
+        node: u64,
+    },
+    /// Make another node the leader; do this before you stop the leader, so that writes do not wait for an election
+    Transfer {
+        /// The next leader [default: the leader chooses the node that is ready first]
+        node: Option<u64>,
+    },
+}
+
+pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Result<Exit, Failure> {
+    match command {
+        ClusterCommand::Status => status(context).await,
+        ClusterCommand::Add { peer, id, learner, replaces } => {
+            let (max_feature_level, max_engine_level) = (None, None);
+            let member =
+                AddMember { id, peer, voter: !learner, replaces, max_feature_level, max_engine_level };
+            add(context, &member).await
+        }
+        ClusterCommand::Promote { node } => promote(context, node).await,
+        ClusterCommand::Remove { node } => remove(context, node).await,
+        ClusterCommand::Transfer { node } => transfer(context, node).await,
+    }
+}
 
 /// `cluster status`. If some nodes do not answer, there is a warning. The command fails only if no node answers.
-pub(crate) async fn status(context: &mut Context) -> Result<Exit, Failure> {
+async fn status(context: &mut Context) -> Result<Exit, Failure> {
     let status = context.client.cluster().await?;
     match context.output.format {
         OutputFormat::Json => context.output.value(&status)?,
@@ -35,7 +85,7 @@ pub(crate) async fn status(context: &mut Context) -> Result<Exit, Failure> {
 }
 
 /// Runs `cluster add`: adds a node, and prints its id and the command that starts it.
-pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, Failure> {
+async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, Failure> {
     let added = context.client.add_member(add).await.map_err(Failure::of_write)?;
     // Warn the user that the new node must support the cluster's feature level: this command does not contact the new node. If the request for the
     // cluster status fails, skip the warning, because the node has already been added.
@@ -63,13 +113,13 @@ pub(crate) async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, 
 }
 
 /// Runs `cluster promote`: the learner becomes a voter when it has caught up.
-pub(crate) async fn promote(context: &mut Context, node: u64) -> Result<Exit, Failure> {
+async fn promote(context: &mut Context, node: u64) -> Result<Exit, Failure> {
     let changed = context.client.promote_member(node).await.map_err(Failure::of_write)?;
     tell(context, &changed, "is a voter, or becomes a voter when it has caught up")
 }
 
 /// Runs `cluster remove`: removes a node from the membership. Afterwards the node can be stopped.
-pub(crate) async fn remove(context: &mut Context, node: u64) -> Result<Exit, Failure> {
+async fn remove(context: &mut Context, node: u64) -> Result<Exit, Failure> {
     let changed = context.client.remove_member(node).await.map_err(Failure::of_write)?;
     tell(context, &changed, "is removed: stop it, and delete its data")
 }
@@ -83,7 +133,7 @@ fn tell(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Ex
 }
 
 /// `cluster transfer`. It fails if another node than the chosen one became the leader.
-pub(crate) async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, Failure> {
+async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, Failure> {
     let now = context.client.transfer(node).await.map_err(Failure::of_write)?;
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&now)?,

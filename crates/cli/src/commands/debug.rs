@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -15,12 +16,22 @@ use tokio::task::JoinSet;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
-use crate::args::Common;
-use crate::commands::why::{Diagnosis, TIMEOUT, ask_cluster};
-use crate::failure::Failure;
+use crate::commands::doctor::{Diagnosis, TIMEOUT, ask_cluster};
+use crate::error::Failure;
+use crate::options::Common;
 use crate::output::Output;
-use crate::stderr::warn;
-use crate::waiting::{client_of, lookup_time};
+use crate::output::stderr::warn;
+use crate::status::{client_of, lookup_time};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum DebugCommand {
+    /// Write the status, the settings and the metrics of all nodes into one archive, without secrets
+    Zip {
+        /// The archive to create [default: quorate-debug-TIME.zip]
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+}
 
 /// The content of the diagnostic archive that `quorate debug zip` writes.
 #[derive(Default)]
@@ -39,12 +50,12 @@ struct Written<'a> {
     missing: &'a [String],
 }
 
-/// `debug zip`. Nodes that do not answer are named in the archive and on stderr. The command fails only if no node answers.
-pub(crate) async fn zip(
+pub(crate) async fn run(
     output: &mut Output,
     common: &Common,
-    file: Option<PathBuf>,
+    command: DebugCommand,
 ) -> Result<Exit, Failure> {
+    let DebugCommand::Zip { file } = command;
     let config = common.client()?;
     let timeout = common.timeout(TIMEOUT + lookup_time(&config))?;
     let answers = ask_cluster(&config, timeout).await;

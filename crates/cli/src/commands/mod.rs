@@ -1,21 +1,179 @@
-//! The commands. Each function returns the exit code or a failure.
+//! The command tree. Each command's module declares its own arguments and a `run` function; the doc comments on arguments are the text of `--help`.
 
-pub(crate) mod backup;
-pub(crate) mod cert;
-pub(crate) mod cluster;
-pub(crate) mod debug;
-pub(crate) mod feed;
-pub(crate) mod instances;
-pub(crate) mod join;
-pub(crate) mod key;
-pub(crate) mod log;
-pub(crate) mod machines;
-pub(crate) mod migrate;
-pub(crate) mod propose;
-pub(crate) mod recover;
-pub(crate) mod rehearse;
-pub(crate) mod server;
-pub(crate) mod take;
-pub(crate) mod token;
-pub(crate) mod top;
-pub(crate) mod why;
+pub(crate) mod auth;
+mod backup;
+mod cluster;
+mod completions;
+mod debug;
+mod doctor;
+mod instance;
+mod machine;
+pub(crate) mod node;
+mod top;
+mod watch;
+mod webhook;
+
+use clap::{CommandFactory, Parser};
+use quorate_api::meaning::Exit;
+
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::Common;
+use crate::output::Output;
+use crate::{dev, import};
+
+/// The start of `--help`.
+const EXAMPLES: &str = "\
+Examples:
+  quorate dev                                   a cluster of three nodes in this terminal
+  quorate create lifecycle/job-1                an instance of the built-in machine
+  quorate propose lifecycle/job-1 start --explain";
+
+const AFTER: &str = "\
+Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
+8 done, but the answer is missing";
+
+/// Replicated state machines: declare a lifecycle, and a quorum decides every transition.
+#[derive(Parser, Debug)]
+#[command(name = "quorate", version, before_help = EXAMPLES, after_help = AFTER)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// Builds the `clap` parser. Commands that do not connect to a cluster hide connection flags such as `--endpoint` in their `--help`.
+pub(crate) fn command_line() -> clap::Command {
+    let all = Arguments::command();
+    let hidden = |flags: &[&str]| {
+        let hidden = all.get_arguments().filter(|flag| flags.contains(&flag.get_id().as_str()));
+        hidden.map(|flag| flag.clone().hide(true)).collect::<Vec<_>>()
+    };
+    let (of_clients, all_flags) =
+        (hidden(&["endpoint", "timeout"]), hidden(&["endpoint", "timeout", "certs"]));
+    let alone = ["dev", "cert", "check", "log", "recover", "completions"].map(|name| (name, &all_flags));
+    let nodes = ["server", "config"].map(|name| (name, &of_clients));
+    let hide = |all: clap::Command, (name, flags): (&str, &Vec<clap::Arg>)| {
+        all.mut_subcommand(name, |command| command.args(flags))
+    };
+    let all = alone.into_iter().chain(nodes).fold(all.clone(), hide);
+    let files = ["verify", "restore"].map(|name| (name, &all_flags));
+    all.mut_subcommand("backup", |command| files.into_iter().fold(command, hide))
+}
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Run a local cluster for development
+    Dev(dev::DevArgs),
+    /// Run a node
+    Server(node::server::ServerArgs),
+    /// Issue certificates for nodes and clients
+    #[command(subcommand, arg_required_else_help = true)]
+    Cert(auth::cert::CertCommand),
+    /// Manage tokens and roles
+    #[command(subcommand, arg_required_else_help = true)]
+    Token(auth::token::TokenCommand),
+    /// Manage keys for signing proposals
+    #[command(subcommand, arg_required_else_help = true)]
+    Key(auth::key::KeyCommand),
+    /// Validate machine definitions without a cluster
+    Check(machine::check::CheckArgs),
+    /// Upload machine definitions
+    Apply(machine::apply::ApplyArgs),
+    /// List and show machines
+    #[command(subcommand, arg_required_else_help = true)]
+    Machine(machine::MachineCommand),
+    /// Draw a machine
+    Diagram(machine::diagram::DiagramArgs),
+    /// Migrate instances to the latest version of their machine
+    Migrate(machine::migrate::MigrateArgs),
+    /// Create an instance
+    Create(instance::create::CreateArgs),
+    /// Propose an event or a target state to an instance
+    Propose(instance::propose::ProposeArgs),
+    /// Propose an event to the oldest instance in a state, e.g. to claim a job
+    Take(instance::take::TakeArgs),
+    /// Apply several creations and proposals atomically
+    Transact(instance::transact::TransactArgs),
+    /// Delete a finished instance, or a machine that has no instances
+    Delete(instance::delete::DeleteArgs),
+    /// Show an instance
+    Get(instance::get::GetArgs),
+    /// List the instances of a machine
+    List(instance::list::ListArgs),
+    /// Count the instances of a machine by state
+    Count(instance::count::CountArgs),
+    /// Show the transitions and rejections of an instance
+    History(instance::history::HistoryArgs),
+    /// Stream changes as they happen
+    Watch(watch::WatchArgs),
+    /// Manage webhooks
+    #[command(subcommand, arg_required_else_help = true)]
+    Webhook(webhook::WebhookCommand),
+    /// Import proposals from a CSV or JSON Lines file (resumable)
+    Import(import::ImportArgs),
+    /// Show a live view of the cluster
+    Top(top::TopArgs),
+    /// Diagnose cluster problems
+    Doctor,
+    /// Show cluster status and change membership
+    #[command(subcommand, arg_required_else_help = true)]
+    Cluster(cluster::ClusterCommand),
+    /// Create, verify and restore backups
+    #[command(subcommand, arg_required_else_help = true)]
+    Backup(backup::BackupCommand),
+    /// Inspect the log of a stopped node
+    #[command(subcommand, arg_required_else_help = true)]
+    Log(node::log::LogCommand),
+    /// Rebuild a cluster that has permanently lost its quorum
+    Recover(node::recover::RecoverArgs),
+    /// Show a node's settings
+    #[command(subcommand, arg_required_else_help = true)]
+    Config(node::config::ConfigCommand),
+    /// Collect diagnostics for a bug report
+    #[command(subcommand, arg_required_else_help = true)]
+    Debug(debug::DebugCommand),
+    /// Print a shell completion script
+    Completions(completions::CompletionsArgs),
+}
+
+/// Runs a command. The client is created on demand, so offline commands work even if `QUORATE_ENDPOINTS` is invalid.
+pub(crate) async fn run(common: &Common, command: Command) -> Result<Exit, Failure> {
+    let output = &mut Output::new(common.output);
+    let context = || Context::new(common);
+    match command {
+        Command::Dev(args) => dev::run(output, &args).await,
+        Command::Server(args) => node::server::run(common, &args).await,
+        Command::Cert(command) => auth::cert::run(output, command),
+        Command::Token(command) => auth::token::run(&mut context()?, command).await,
+        Command::Key(command) => auth::key::run(&mut context()?, command).await,
+        Command::Check(args) => machine::check::run(output, args),
+        Command::Apply(args) => machine::apply::run(&mut context()?, args).await,
+        Command::Machine(command) => machine::run(&mut context()?, command).await,
+        Command::Diagram(args) => machine::diagram::run(output, common, args).await,
+        Command::Migrate(args) => machine::migrate::run(&mut context()?, args).await,
+        Command::Create(args) => instance::create::run(&mut context()?, args).await,
+        Command::Propose(args) => instance::propose::run(&mut context()?, args).await,
+        Command::Take(args) => instance::take::run(&mut context()?, args).await,
+        Command::Transact(args) => instance::transact::run(&mut context()?, args).await,
+        Command::Delete(args) => instance::delete::run(&mut context()?, args).await,
+        Command::Get(args) => instance::get::run(&mut context()?, args).await,
+        Command::List(args) => instance::list::run(&mut context()?, args).await,
+        Command::Count(args) => instance::count::run(&mut context()?, args).await,
+        Command::History(args) => instance::history::run(&mut context()?, args).await,
+        Command::Watch(args) => watch::run(&mut context()?, args).await,
+        Command::Webhook(command) => webhook::run(&mut context()?, command).await,
+        Command::Import(args) => import::run(&mut context()?, common, args).await,
+        Command::Top(args) => top::run(output, common, &args).await,
+        Command::Doctor => doctor::run(output, common).await,
+        Command::Cluster(command) => cluster::run(&mut context()?, command).await,
+        Command::Backup(command) => backup::run(output, common, command).await,
+        Command::Log(command) => node::log::run(output, command),
+        Command::Recover(args) => node::recover::run(output, &args),
+        Command::Config(command) => node::config::run(output, common, &command),
+        Command::Debug(command) => debug::run(output, common, command).await,
+        Command::Completions(args) => completions::run(&args),
+    }
+}

@@ -8,12 +8,22 @@ use quorate_api::meaning::Exit;
 use quorate_api::text::plain;
 use quorate_client::{Client, ClientConfig};
 
-use crate::args::{Common, TopArgs};
 use crate::commands::cluster::role;
-use crate::failure::Failure;
+use crate::error::Failure;
+use crate::options::{Common, duration};
+use crate::output::stderr::note;
 use crate::output::{Output, number};
-use crate::stderr::note;
-use crate::waiting::{ask_all, lookup_time, no_answer, statuses};
+use crate::status::{ask_all, lookup_time, no_answer, statuses};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct TopArgs {
+    /// The time between two updates
+    #[arg(long, default_value = "1s", value_parser = duration, value_name = "TIME")]
+    every: Duration,
+    /// End after this number of updates [default: until Ctrl-C]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
+    updates: Option<u64>,
+}
 
 /// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -28,8 +38,7 @@ struct Sample {
     commit: u64,
 }
 
-/// Runs `quorate top`, which prints the status of the cluster at regular intervals. With JSON output, each update is one JSON object.
-pub(crate) async fn top(output: &mut Output, common: &Common, arguments: &TopArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(output: &mut Output, common: &Common, arguments: &TopArgs) -> Result<Exit, Failure> {
     let config = common.client()?;
     let timeout = common.timeout(TIMEOUT + lookup_time(&config))?;
     let client = Client::new(ClientConfig { call_timeout: Some(timeout), ..config.clone() })?;

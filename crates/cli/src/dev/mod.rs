@@ -3,7 +3,7 @@
 //!
 //! Reading order: this file (start and stop), `process.rs` (one node), `page.rs` (the console).
 
-mod page;
+mod console;
 mod process;
 
 use std::fmt::Write as _;
@@ -23,14 +23,33 @@ use serde::Serialize;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
-use crate::args::DevArgs;
-use crate::commands::cert::issue;
-use crate::commands::server::{Signals, environment, invalid, stop_at_once, warn_of_open_directory};
+use crate::commands::auth::cert::issue;
+use crate::commands::node::server::{environment, invalid, warn_of_open_directory};
 use crate::dev::process::{DevNode, Order, State};
-use crate::failure::Failure;
+use crate::error::Failure;
+use crate::output::stderr::note;
 use crate::output::{Output, counted};
-use crate::stderr::note;
-use crate::waiting::client_of;
+use crate::signals::{Signals, stop_at_once};
+use crate::status::client_of;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct DevArgs {
+    /// The number of nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9), value_name = "N")]
+    nodes: u64,
+    /// The data directory of all nodes; the data stays when the cluster stops
+    #[arg(long, default_value = "./quorate-data", value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The client port of node 1. PORT+1 is its peer port and PORT+2 the web console; each further node adds 10. 0: any free ports
+    #[arg(long, default_value_t = 7480, value_name = "PORT")]
+    api_port: u16,
+    /// Make certificates, and encrypt all connections
+    #[arg(long)]
+    tls: bool,
+    /// Print only the addresses
+    #[arg(long)]
+    quiet: bool,
+}
 
 /// The time limit for the first election.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
@@ -79,8 +98,7 @@ struct NodeJson {
     console: String,
 }
 
-/// Runs `quorate dev` until a signal arrives. With `--tls`, the web console cannot restart nodes, so the command also ends if all nodes have exited.
-pub(crate) async fn dev(output: &mut Output, arguments: &DevArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(output: &mut Output, arguments: &DevArgs) -> Result<Exit, Failure> {
     check_data(arguments)?;
     // Validate the settings from the environment here, so that an error is reported once (not by each node) and before any file is written.
     ServerConfig::load(None, environment().filter(|(name, _)| is_taken(name)), &[]).map_err(invalid)?;
@@ -114,7 +132,7 @@ async fn serve(
     })?;
     tell(output, arguments, cluster, leader?, begun.elapsed())?;
     if let Some(listener) = cluster.page.take() {
-        let served = page::serve(listener, Arc::clone(&cluster.nodes)).await;
+        let served = console::serve(listener, Arc::clone(&cluster.nodes)).await;
         return served.map_err(|error| Failure::new(Exit::Error, format!("the console has ended: {error}")));
     }
     for node in cluster.nodes.iter() {

@@ -11,7 +11,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::dev::{ASK_EVERY, DEFAULT_LEVEL, LOG_LEVEL, is_taken};
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// The state of a node's process in the `quorate dev` cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]

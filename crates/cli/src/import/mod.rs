@@ -1,17 +1,18 @@
 //! `import` proposes the rows of a file in two passes. The first pass checks every row and computes the hash of the file; if a row is invalid, nothing is
 //! proposed. The second pass proposes the rows. A second import of the same file continues the first one.
 
-mod answer;
 mod known_ids;
-pub(crate) mod progress;
+mod progress;
 mod rejected;
 mod report;
 mod row;
 mod runner;
 mod scan;
+mod session;
 mod source;
 mod window;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,18 +21,36 @@ use quorate_api::header::format_session;
 use quorate_api::meaning::Exit;
 use quorate_client::RetryPolicy;
 
-use crate::args::{Common, ImportArgs};
 use crate::context::{Context, Words, watched_client};
-use crate::failure::Failure;
-use crate::import::answer::{Pulse, Session};
+use crate::error::Failure;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, refuse_overwrite};
 use crate::import::report::{Counts, DryReport, Report};
 use crate::import::runner::Runner;
 use crate::import::scan::{Scan, scan};
+use crate::import::session::{Pulse, Session};
 use crate::import::source::Source;
+use crate::options::Common;
+use crate::output::stderr::{note, warn};
 use crate::output::{counted, number};
-use crate::stderr::{note, warn};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ImportArgs {
+    /// A CSV or .jsonl file. A CSV file needs an `id` column. It also needs an `event` or `to` column. Other columns become the proposal's data
+    file: PathBuf,
+    /// The name of the state machine to import the rows into
+    #[arg(long)]
+    machine: String,
+    /// Only check and count the rows
+    #[arg(long)]
+    dry_run: bool,
+    /// The number of instances that get proposals at the same time
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=4096), value_name = "N")]
+    inflight: u64,
+    /// The file for rejected rows [default: FILE.rejected.csv]
+    #[arg(long, value_name = "FILE")]
+    rejected: Option<PathBuf>,
+}
 
 /// An import fails after this time without any answer, unless the user chose another time.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -42,8 +61,7 @@ const PATIENT: RetryPolicy = RetryPolicy {
     max_delay: Duration::from_millis(500),
 };
 
-/// Runs `import FILE --machine M`: checks all rows of the file, then proposes them.
-pub(crate) async fn import(
+pub(crate) async fn run(
     context: &mut Context,
     common: &Common,
     arguments: ImportArgs,

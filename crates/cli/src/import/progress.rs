@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::number;
-use crate::stderr::{note, set_bar};
+use crate::output::stderr::{note, set_bar};
 
 /// The interval between two progress lines when stderr is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);

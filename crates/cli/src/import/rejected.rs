@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use csv::StringRecord;
 use quorate_api::meaning::Exit;
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::import::row::Row;
 use crate::import::source::Source;
-use crate::stderr::warn;
+use crate::output::stderr::warn;
 
 /// Refuses to write the rejected rows over the imported file, or over any file that is not the output of an earlier import.
 pub(crate) fn refuse_overwrite(import: &Path, chosen: Option<&Path>) -> Result<(), Failure> {

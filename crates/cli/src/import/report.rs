@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::import::progress::rate;
 use crate::output::{Output, number};
 

@@ -16,13 +16,13 @@ use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
 
-use crate::failure::Failure;
-use crate::import::answer::Session;
+use crate::error::Failure;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, RejectedRow};
 use crate::import::report::Counts;
 use crate::import::row::Row;
+use crate::import::session::Session;
 use crate::import::source::Source;
 use crate::import::window::Window;
 

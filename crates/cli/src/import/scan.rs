@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::source::Source;

@@ -2,7 +2,8 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io;
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -12,7 +13,7 @@ use ring::digest::{Context, SHA256};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::import::row::{Parts, Row};
 
 /// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the file into one cell.

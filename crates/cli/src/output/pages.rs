@@ -5,10 +5,10 @@ use quorate_api::history::{HistoryPage, HistoryRecord};
 use quorate_api::instance::{InstanceSummary, ListPage};
 use serde::Serialize;
 
-use crate::args::OutputFormat;
 use crate::context::Context;
-use crate::failure::Failure;
-use crate::table::Columns;
+use crate::error::Failure;
+use crate::output::OutputFormat;
+use crate::output::table::Columns;
 
 /// The number of rows in one request: large enough to be quick, small enough to show the first page at once.
 pub(crate) const PAGE_LEN: u32 = 1000;

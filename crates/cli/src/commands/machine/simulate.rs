@@ -6,10 +6,9 @@ use quorate_machine::{Command, Definition, ProposeCommand, Registry, Reply, Trig
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::args::OutputFormat;
-use crate::commands::propose::json_object;
-use crate::failure::Failure;
-use crate::output::Output;
+use crate::error::Failure;
+use crate::options::json_object;
+use crate::output::{Output, OutputFormat};
 
 /// The id of the temporary instance that `check --run` creates.
 const ID: &str = "rehearsal";
@@ -38,7 +37,7 @@ struct Stage<'a> {
 /// the instance after each step.
 ///
 /// A rejected event changes nothing, and the simulation continues. The function then returns an error at the end.
-pub(crate) fn rehearse(
+pub(super) fn run(
     output: &mut Output,
     definition: &Definition,
     context: Option<String>,

@@ -7,10 +7,31 @@ use quorate_client::ClientError;
 use quorate_machine::Hash;
 use serde::Serialize;
 
-use crate::args::TokenCommand;
 use crate::context::Context;
-use crate::failure::Failure;
-use crate::stderr::{note, warn};
+use crate::error::Failure;
+use crate::output::stderr::{note, warn};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum TokenCommand {
+    /// Make a token and print it once; programs take it from the variable QUORATE_TOKEN
+    Create {
+        /// The name of the user or program, as the history shows it
+        name: String,
+        /// reader, proposer, definer or operator; each role includes the earlier ones. PREFIX limits the role to machines whose names start with it
+        #[arg(long = "role", required = true, value_name = "ROLE[:PREFIX]")]
+        roles: Vec<String>,
+        /// Make no token, but give the roles to the client certificate with this name
+        #[arg(long)]
+        certificate: bool,
+    },
+    /// List the users and programs with their roles
+    List,
+    /// Refuse a token from now on, on all nodes, or take the roles from a client certificate
+    Revoke {
+        /// The name of the user or program
+        name: String,
+    },
+}
 
 /// The JSON output of `token create`.
 #[derive(Serialize)]
@@ -21,8 +42,7 @@ struct Created<'a> {
     token: Option<&'a str>,
 }
 
-/// Runs `quorate token`: creates, lists or revokes principals.
-pub(crate) async fn token(context: &mut Context, command: TokenCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, command: TokenCommand) -> Result<Exit, Failure> {
     match command {
         TokenCommand::Create { name, roles, certificate } => {
             create(context, &name, roles, certificate).await?;

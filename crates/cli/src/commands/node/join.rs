@@ -18,8 +18,8 @@ use quorate_client::{Client, ClientConfig, ClientError, Endpoint, FailureKind};
 use quorate_server::{Listeners, Origin, ServerConfig};
 use quorate_tls::Tls;
 
-use crate::failure::Failure;
-use crate::stderr::note;
+use crate::error::Failure;
+use crate::output::stderr::note;
 
 /// Handles `--join`: adds this node to the cluster unless it is a member already, and stores its id in `config`.
 /// After a join, returns the peer socket, which is already bound to the port that was announced to the cluster.

@@ -13,13 +13,28 @@ use quorate_api::signed::{PURPOSE, SignedText, from_hex};
 use quorate_client::SigningKey;
 use quorate_machine::verify_signature;
 
-use crate::args::KeyCommand;
 use crate::context::Context;
-use crate::failure::Failure;
-use crate::stderr::{note, warn};
+use crate::error::Failure;
+use crate::output::stderr::{note, warn};
 
-/// Runs `quorate key`: creates or revokes the signing key of a principal.
-pub(crate) async fn key(context: &mut Context, command: KeyCommand) -> Result<Exit, Failure> {
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum KeyCommand {
+    /// Make a signing key for a user or program. The cluster gets only the public key. To see the users and programs, run `quorate token list`
+    Create {
+        /// The name of the user or program
+        name: String,
+        /// The new file for the private key [default: NAME.key]
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+    /// Revoke the signing key of a user or program. The cluster refuses new proposals signed with that key; signatures in histories stay valid
+    Revoke {
+        /// The name of the user or program
+        name: String,
+    },
+}
+
+pub(crate) async fn run(context: &mut Context, command: KeyCommand) -> Result<Exit, Failure> {
     match command {
         KeyCommand::Create { name, file } => {
             let file = file.unwrap_or_else(|| PathBuf::from(format!("{name}.key")));

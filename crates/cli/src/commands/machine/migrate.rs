@@ -5,13 +5,21 @@ use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_api::problem::WasApplied;
 
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::output::number;
-use crate::stderr::note;
+use crate::output::stderr::note;
 
-/// Runs `migrate`: moves the instances of `machine` to its newest version.
-/// With `dry_run`, or if some instances have no target state in that version, it only prints the plan.
-pub(crate) async fn migrate(context: &mut Context, machine: &str, dry_run: bool) -> Result<Exit, Failure> {
+#[derive(clap::Args, Debug)]
+pub(crate) struct MigrateArgs {
+    /// The machine name
+    machine: String,
+    /// Show the migration plan without applying it
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, Failure> {
+    let (machine, dry_run) = (args.machine.as_str(), args.dry_run);
     let plan = match context.client.migration(machine).await {
         Ok(plan) => plan,
         Err(error) => return Err(context.explain(error, machine).await),

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
-use quorate_api::diagnosis::{self, Finding, FindingCode};
+use quorate_api::diagnosis;
+use quorate_api::diagnosis::{Finding, FindingCode};
 use quorate_api::meaning::Exit;
 use quorate_api::text::plain;
 use quorate_client::{ClientConfig, Endpoint};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::args::{Common, OutputFormat};
-use crate::failure::Failure;
-use crate::output::{Output, number};
-use crate::stderr::warn;
-use crate::waiting::{StatusAnswer, ask_all, client_of, lookup_time, no_answer, statuses};
+use crate::error::Failure;
+use crate::options::Common;
+use crate::output::stderr::warn;
+use crate::output::{Output, OutputFormat, number};
+use crate::status::{StatusAnswer, ask_all, client_of, lookup_time, no_answer, statuses};
 
 /// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
@@ -99,9 +100,7 @@ impl Diagnosis {
     }
 }
 
-/// Runs `quorate why`, which lists the problems of the cluster. It compares what all endpoints and members report, because no single node sees
-/// every problem.
-pub(crate) async fn why(output: &mut Output, common: &Common) -> Result<Exit, Failure> {
+pub(crate) async fn run(output: &mut Output, common: &Common) -> Result<Exit, Failure> {
     let config = common.client()?;
     let answers = ask_cluster(&config, common.timeout(TIMEOUT + lookup_time(&config))?).await;
     let diagnosis = Diagnosis::new(&answers);

@@ -7,13 +7,47 @@ use quorate_api::meaning::Exit;
 use quorate_tls::Holder;
 use quorate_tls::issue::{Authority, from_now};
 
-use crate::args::CertCommand;
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::output::Output;
-use crate::stderr::note;
+use crate::output::stderr::note;
 
-/// Runs `quorate cert`: creates the certificate authority or certificates, and prints each new directory.
-pub(crate) fn cert(output: &mut Output, command: CertCommand) -> Result<Exit, Failure> {
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum CertCommand {
+    /// Make the certificate authority that signs all certificates of a cluster
+    Init {
+        /// The domain name to put in all certificates; nodes refuse certificates of another domain
+        #[arg(long, default_value = "quorate", value_name = "NAME")]
+        domain: String,
+        /// The directory of the certificate authority
+        #[arg(long, default_value = "./certs", value_name = "DIR")]
+        dir: PathBuf,
+    },
+    /// Make or renew the certificates of nodes
+    Node {
+        /// The node ids, each with the names and addresses at which clients reach the node
+        #[arg(required = true, value_name = "ID[=HOST,...]")]
+        nodes: Vec<String>,
+        /// The directory of the certificate authority
+        #[arg(long, default_value = "./certs", value_name = "DIR")]
+        dir: PathBuf,
+        /// The number of days until the certificates expire
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650), value_name = "N")]
+        days: u32,
+    },
+    /// Make or renew the certificate of a client
+    Client {
+        /// The name of the client
+        name: String,
+        /// The directory of the certificate authority
+        #[arg(long, default_value = "./certs", value_name = "DIR")]
+        dir: PathBuf,
+        /// The number of days until the certificate expires
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650), value_name = "N")]
+        days: u32,
+    },
+}
+
+pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Failure> {
     match command {
         CertCommand::Init { domain, dir } => {
             Authority::create(&dir, &domain)?;

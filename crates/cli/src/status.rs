@@ -8,7 +8,7 @@ use quorate_api::diagnosis::{best, findings};
 use quorate_client::{Client, ClientConfig, ClientError, ConfigError, Endpoint, FailureKind, RetryPolicy};
 use tokio::task::JoinSet;
 
-use crate::stderr::note;
+use crate::output::stderr::note;
 
 /// After this time without an answer, the program asks the nodes for their status to explain the delay.
 const MAX_SILENCE: Duration = Duration::from_secs(1);

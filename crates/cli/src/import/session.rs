@@ -13,7 +13,7 @@ use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError};
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::import::row::Row;
 
 /// The pause before a failed call is repeated.

@@ -11,10 +11,22 @@ use quorate::recovery::{Found, Loss, Recovered, Survey, Survivor};
 use quorate_api::meaning::Exit;
 use serde::Serialize;
 
-use crate::args::RecoverArgs;
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::output::Output;
-use crate::stderr::note;
+use crate::output::stderr::note;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct RecoverArgs {
+    /// The data directories of all remaining nodes, or copies of them; the nodes must be stopped
+    #[arg(required = true, value_name = "DIR")]
+    dirs: Vec<PathBuf>,
+    /// Make the new cluster in this new directory; without this flag nothing is changed
+    #[arg(long, value_name = "NEW-DIR", requires = "give_up")]
+    into: Option<PathBuf>,
+    /// The id of the lost cluster; with it you accept that writes stored only on the missing nodes are lost forever
+    #[arg(long, value_name = "CLUSTER", requires = "into")]
+    give_up: Option<String>,
+}
 
 /// The JSON report that `quorate recover` prints if `--into` is not given. It describes the data directories of the surviving nodes, and the writes that
 /// a recovery may lose.
@@ -61,8 +73,7 @@ struct RecoveredJson {
     settings: String,
 }
 
-/// Runs `recover DIR...`: shows the state of the data directories, or with `--into` makes a new cluster from them.
-pub(crate) fn recover(output: &mut Output, arguments: &RecoverArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(output: &mut Output, arguments: &RecoverArgs) -> Result<Exit, Failure> {
     let survey = Survey::of(&arguments.dirs, quorate_machine::MAX_FEATURE_LEVEL);
     let Some(into) = &arguments.into else { return tell(output, &survey, &arguments.dirs) };
     let named = arguments.give_up.as_deref().unwrap_or_default();

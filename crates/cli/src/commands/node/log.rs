@@ -2,17 +2,27 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::Level;
-use quorate::LevelTooNew;
+use quorate::{Level, LevelTooNew};
 use quorate_api::meaning::Exit;
 use quorate_wal::RealDisk;
 use quorate_wal::inspect::{Finding, FindingState, Totals, inspect};
 use serde::Serialize;
 
-use crate::args::OutputFormat;
-use crate::failure::Failure;
-use crate::output::{Output, counted, number};
-use crate::stderr::{note, warn};
+use crate::error::Failure;
+use crate::output::stderr::{note, warn};
+use crate::output::{Output, OutputFormat, counted, number};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum LogCommand {
+    /// Show the segments, snapshots and hard state in the data directory of a stopped node
+    Inspect {
+        /// The data directory
+        dir: PathBuf,
+        /// Show each entry
+        #[arg(long)]
+        entries: bool,
+    },
+}
 
 /// One item that `log inspect` found in the data directory, for the JSON output.
 #[derive(Serialize)]
@@ -45,9 +55,9 @@ struct TotalsJson {
     level: u16,
 }
 
-/// Runs `quorate log inspect DIR`: checks the files in a node's data directory and prints the findings. Fails if it finds damage.
-pub(crate) fn inspect_log(output: &mut Output, dir: &Path, entries: bool) -> Result<Exit, Failure> {
-    let directory = data_directory(dir)?;
+pub(crate) fn run(output: &mut Output, command: LogCommand) -> Result<Exit, Failure> {
+    let LogCommand::Inspect { dir, entries } = command;
+    let directory = data_directory(&dir)?;
     let disk =
         RealDisk::read_only(&directory).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
     let (mut written, mut found) = (Ok(()), Vec::new());

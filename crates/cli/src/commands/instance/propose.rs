@@ -1,23 +1,64 @@
 //! The command `propose` sends one proposal and shows its outcome. With `--explain`, it also shows the proposal's path through the cluster.
 
+use std::path::PathBuf;
+
 use quorate_api::meaning::Exit;
 use quorate_api::outcome::{Answer, ExplainStep, Outcome, Rejection, RejectionCode, StepKind};
 use quorate_api::proposal::{Expect, Propose};
-use quorate_api::strict::{check_json, json_fault};
 use quorate_client::{WriteOptions, random_id};
-use serde_json::{Map, Value};
 
-use crate::args::{ProposeArgs, Repetition};
-use crate::commands::instances::{NEW_KEY, say_rejected, tell_rejection};
-use crate::commands::key;
+use crate::commands::auth::key;
+use crate::commands::instance::write::{NEW_KEY, Repetition, say_rejected, tell_rejection};
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::error::Failure;
+use crate::options::json_object;
 use crate::output::entry;
-use crate::stderr::note;
+use crate::output::stderr::note;
 use crate::target::Target;
 
-/// `propose MACHINE/ID EVENT`. If the user gives no key, a random idempotency key makes the retries of the client safe.
-pub(crate) async fn propose(context: &mut Context, arguments: ProposeArgs) -> Result<Exit, Failure> {
+#[derive(clap::Args, Debug)]
+pub(crate) struct ProposeArgs {
+    /// The instance that receives the proposal, given by its machine name and id
+    #[arg(value_name = "MACHINE/ID")]
+    target: String,
+    /// The event to propose
+    #[arg(required_unless_present = "to", conflicts_with = "to")]
+    event: Option<String>,
+    /// The state to move the instance to; use this flag instead of naming an event
+    #[arg(long, value_name = "STATE")]
+    to: Option<String>,
+    /// Force the instance into the state given with --to, even if no transition leads there; only operators may do this
+    #[arg(long, requires = "to", requires = "reason", conflicts_with_all = ["data", "sign"])]
+    force: bool,
+    /// The reason for --force, which the history keeps
+    #[arg(long, value_name = "TEXT", requires = "force")]
+    reason: Option<String>,
+    /// The data of the event, which the history keeps: a JSON object
+    #[arg(long, value_name = "JSON")]
+    data: Option<String>,
+    /// Reject the proposal if the instance has another revision
+    #[arg(long, value_name = "N")]
+    expect_revision: Option<u64>,
+    /// Reject the proposal unless the instance is currently in STATE
+    #[arg(long, value_name = "STATE")]
+    expect_state: Option<String>,
+    #[command(flatten)]
+    repetition: Repetition,
+    /// Sign the proposal with a key file made by `quorate key create`
+    #[arg(long, value_name = "KEYFILE")]
+    sign: Option<PathBuf>,
+    /// The cluster does not apply the signed proposal after this time, in milliseconds since 1970 [default: in 10 minutes]
+    #[arg(long, value_name = "MS", requires = "sign")]
+    until: Option<u64>,
+    /// Show each step of the proposal with its time
+    #[arg(long)]
+    explain: bool,
+    /// Trace the proposal with OpenTelemetry; give a W3C traceparent to continue a trace, or no value to start a new one
+    #[arg(long, value_name = "TRACEPARENT", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    trace: Option<String>,
+}
+
+pub(crate) async fn run(context: &mut Context, arguments: ProposeArgs) -> Result<Exit, Failure> {
     let target = Target::parse(&arguments.target)?;
     let propose = body(&arguments)?;
     let (key, options) = arguments.repetition.options();
@@ -85,16 +126,6 @@ fn body(arguments: &ProposeArgs) -> Result<Propose, Failure> {
         data: arguments.data.as_deref().map(|text| json_object("--data", text)).transpose()?,
         expect: expects.then_some(expect),
     })
-}
-
-/// Parses the value of a command-line flag as a JSON object.
-pub(crate) fn json_object(flag: &str, text: &str) -> Result<Map<String, Value>, Failure> {
-    let object = serde_json::from_str(text).map_err(|error| {
-        Failure::usage(format!("{flag} is not a JSON object: {}", json_fault(&error)))
-            .hint(format!(r#"write it as in {flag} '{{"owner":"ann"}}'"#))
-    })?;
-    check_json(text).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
-    Ok(object)
 }
 
 fn tell(context: &mut Context, answer: &Answer) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use quorate_api::text::plain;
 use quorate_client::{ClientError, ConfigError, TlsError};
 
 use crate::advice::for_command_line;
-use crate::stderr;
+use crate::output::stderr;
 
 /// The failure of a command.
 #[derive(Debug)]

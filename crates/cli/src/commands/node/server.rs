@@ -4,23 +4,63 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_api::cluster::SettingValue;
 use quorate_api::meaning::Exit;
 use quorate_server::{ConfigError, Override, RunningServer, Server, ServerConfig, StartError, start_log};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::args::{Common, OutputFormat, ServerArgs};
-use crate::commands::join::join;
-use crate::failure::Failure;
-use crate::output::Output;
-use crate::stderr::{note, warn};
+use crate::commands::node::join::join;
+use crate::error::Failure;
+use crate::options::Common;
+use crate::output::stderr::{note, warn};
+use crate::signals::{SignalRequest, Signals, stop_at_once};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ServerArgs {
+    /// The file of settings [default: ./quorate.toml if it exists]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The id of this node
+    #[arg(long, value_name = "N")]
+    id: Option<u64>,
+    /// The data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// The address on which the node listens for clients
+    #[arg(long, value_name = "HOST:PORT")]
+    listen_api: Option<String>,
+    /// The address on which the node listens for the other nodes
+    #[arg(long, value_name = "HOST:PORT")]
+    listen_peer: Option<String>,
+    /// The address that clients use to reach this node, if it differs from --listen-api. Port 0 stands for the port of --listen-api
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise_api: Option<String>,
+    /// The address that the other nodes use, if it is not the one of --listen-peer; port 0: the same port
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise_peer: Option<String>,
+    /// Join a running cluster; give the client address of any member. Later starts do not need this flag
+    #[arg(long, value_name = "HOST:PORT")]
+    join: Option<String>,
+    /// Listen on addresses that other machines can reach, although there are no certificates
+    #[arg(long)]
+    insecure: bool,
+    /// The level of the program's log: error, warn, info or debug
+    #[arg(long, value_name = "LEVEL")]
+    log_level: Option<String>,
+    /// The format of the program's log: text or json
+    #[arg(long, value_name = "FORMAT")]
+    log_format: Option<String>,
+    /// Let `quorate dev` control this node through stdin: a byte shuts it down gracefully, and closing stdin ends it at once
+    #[arg(long, hide = true)]
+    attached: bool,
+    /// Override a setting of the settings file; use this for settings that have no flag of their own
+    #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
+    overrides: Vec<String>,
+}
 
 /// The default file of settings.
 const DEFAULT_FILE: &str = "quorate.toml";
 
-/// Runs `quorate server`: one node, until a signal stops it or it fails.
-pub(crate) async fn server(common: &Common, arguments: &ServerArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(common: &Common, arguments: &ServerArgs) -> Result<Exit, Failure> {
     let mut config = load(common, arguments)?;
     start_log(&config.log_level, config.log_format);
     warn_of_open_directory(&config.node.data_dir);
@@ -76,22 +116,7 @@ fn read_stdin(stop: oneshot::Sender<()>) {
     std::process::exit(i32::from(Exit::Error.code()))
 }
 
-/// Runs `config dump`: prints each setting with its value and its source.
-pub(crate) fn dump(output: &mut Output, common: &Common, arguments: &ServerArgs) -> Result<Exit, Failure> {
-    let settings = load(common, arguments)?.dump();
-    let settings = settings.into_iter().map(SettingValue::from);
-    match output.format {
-        OutputFormat::Json => output.value(&settings.collect::<Vec<_>>())?,
-        OutputFormat::Jsonl => settings.into_iter().try_for_each(|setting| output.value(&setting))?,
-        OutputFormat::Table => {
-            let rows = settings.map(|setting| vec![setting.key, setting.value, setting.origin]);
-            output.table(&["SETTING", "VALUE", "FROM"], rows.collect())?;
-        }
-    }
-    Ok(Exit::Ok)
-}
-
-fn load(common: &Common, arguments: &ServerArgs) -> Result<ServerConfig, Failure> {
+pub(super) fn load(common: &Common, arguments: &ServerArgs) -> Result<ServerConfig, Failure> {
     let default = Path::new(DEFAULT_FILE);
     let file: Option<PathBuf> =
         arguments.config.clone().or_else(|| default.is_file().then(|| default.to_owned()));
@@ -178,65 +203,4 @@ pub(crate) fn start_failure(error: &StartError) -> Failure {
         StartError::Listen { .. } | StartError::Node(_) => Exit::Error,
     };
     Failure::new(exit, error.to_string())
-}
-
-/// Ends the process after a second signal. Acknowledged writes are on the disks already.
-pub(crate) fn stop_at_once() -> ! {
-    note("stopped at once by the second signal");
-    std::process::exit(i32::from(Exit::Error.code()))
-}
-
-/// The action that a Unix signal requests.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum SignalRequest {
-    /// SIGINT or SIGTERM: shut down.
-    Stop,
-    /// SIGHUP: by convention a request to reload the settings, which the server does not do. It is also sent when the terminal closes.
-    Reload,
-    /// SIGUSR1: print the status of the node.
-    Status,
-}
-
-/// The signals that the program handles.
-pub(crate) struct Signals {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-    hang_up: tokio::signal::unix::Signal,
-    user: tokio::signal::unix::Signal,
-}
-
-impl Signals {
-    /// Installs handlers for SIGINT, SIGTERM, SIGHUP and SIGUSR1. Without a handler, each of these signals would end the process.
-    pub(crate) fn new() -> Result<Signals, Failure> {
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|error| Failure::new(Exit::Error, format!("cannot listen for signals: {error}")))
-        };
-        Ok(Signals {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hang_up: listen(SignalKind::hangup())?,
-            user: listen(SignalKind::user_defined1())?,
-        })
-    }
-
-    /// Waits for the next signal.
-    pub(crate) async fn next(&mut self) -> SignalRequest {
-        tokio::select! {
-            _ = self.interrupt.recv() => SignalRequest::Stop,
-            _ = self.terminate.recv() => SignalRequest::Stop,
-            _ = self.hang_up.recv() => SignalRequest::Reload,
-            _ = self.user.recv() => SignalRequest::Status,
-        }
-    }
-
-    /// Waits for a signal that tells the process to stop.
-    pub(crate) async fn stop(&mut self) {
-        while self.next().await != SignalRequest::Stop {}
-    }
-
-    /// Waits for SIGINT, SIGTERM or SIGHUP (the terminal was closed).
-    pub(crate) async fn stop_or_hang_up(&mut self) {
-        while self.next().await == SignalRequest::Status {}
-    }
 }

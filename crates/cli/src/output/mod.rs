@@ -1,16 +1,31 @@
 //! Results on stdout: tables for people, and the JSON of the HTTP interface for programs. If the reader closes the pipe (`| head`), the output stops
 //! without an error.
 
-use std::io::{self, Write};
+pub(crate) mod pages;
+pub(crate) mod stderr;
+mod table;
+
+use std::io;
+use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_api::meaning::Exit;
 use quorate_api::text::{plain_json, plain_lines};
 use serde::Serialize;
 
-use crate::args::OutputFormat;
-use crate::failure::Failure;
-use crate::table::{self, Columns};
+use crate::error::Failure;
+use crate::output::table::Columns;
+
+/// The format of the results on stdout.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub(crate) enum OutputFormat {
+    /// Print results as a human-readable table
+    Table,
+    /// Print results as JSON, in the same format as the HTTP API
+    Json,
+    /// One JSON object on each line
+    Jsonl,
+}
 
 /// The output of a command.
 #[derive(Debug)]

@@ -1,0 +1,5 @@
+//! Commands for credentials: certificates, tokens and signing keys.
+
+pub(crate) mod cert;
+pub(crate) mod key;
+pub(crate) mod token;

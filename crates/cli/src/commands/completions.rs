@@ -1,0 +1,25 @@
+//! `quorate completions`: prints a shell completion script.
+
+use std::io::Write;
+
+use clap_complete::Shell;
+use quorate_api::meaning::Exit;
+
+use crate::commands::command_line;
+use crate::error::Failure;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct CompletionsArgs {
+    /// The shell to generate the script for
+    shell: Shell,
+}
+
+pub(crate) fn run(args: &CompletionsArgs) -> Result<Exit, Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut command_line(), "quorate", &mut script);
+    match std::io::stdout().write_all(&script) {
+        Ok(()) => Ok(Exit::Ok),
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(Exit::Ok),
+        Err(error) => Err(Failure::new(Exit::Error, format!("cannot write to stdout: {error}"))),
+    }
+}

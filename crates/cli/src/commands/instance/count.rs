@@ -1,0 +1,33 @@
+//! `quorate count`: counts the instances of a machine by state.
+
+use quorate_api::meaning::Exit;
+
+use crate::context::Context;
+use crate::error::Failure;
+use crate::output::number;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct CountArgs {
+    /// The machine name
+    machine: String,
+}
+
+pub(crate) async fn run(context: &mut Context, args: CountArgs) -> Result<Exit, Failure> {
+    let machine = &args.machine;
+    let count = match context.client.count(machine).await {
+        Ok(count) => count,
+        Err(error) => return Err(context.explain(error, machine).await),
+    };
+    if !context.output.is_table() {
+        context.output.value(&count)?;
+        return Ok(Exit::Ok);
+    }
+    let mut rows = count
+        .states
+        .iter()
+        .map(|(state, instances)| vec![state.clone(), number(*instances)])
+        .collect::<Vec<_>>();
+    rows.push(vec!["(all)".to_owned(), number(count.total)]);
+    context.output.table(&["STATE", "INSTANCES"], rows)?;
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,80 @@
+//! `quorate create`: creates an instance.
+
+use quorate_api::instance::CreateInstance;
+use quorate_api::meaning::Exit;
+use quorate_api::outcome::{Outcome, RejectionCode};
+
+use crate::commands::instance::write::{NEW_KEY, Repetition, say_rejected, tell_rejection};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::json_object;
+use crate::output::entry;
+use crate::target;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct CreateArgs {
+    /// The instance; the server generates an id if you omit it
+    #[arg(value_name = "MACHINE[/ID]")]
+    target: String,
+    /// Initial context values as a JSON object; they override the defaults
+    #[arg(long = "context", id = "context", value_name = "JSON")]
+    given: Option<String>,
+    #[command(flatten)]
+    repetition: Repetition,
+}
+
+pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit, Failure> {
+    let CreateArgs { target, given, repetition } = args;
+    let (machine, id) = target::split(&target)?;
+    let (key, options) = repetition.options();
+    let given = given.map(|text| json_object("--context", &text)).transpose()?;
+    let body = CreateInstance { id, context: given };
+    let creation = match context.client.create(&machine, &body, &options).await {
+        Ok(creation) => creation,
+        Err(error) => {
+            let failure = context.explain(Failure::of_write(error), &machine).await;
+            if failure.exit != Exit::Unknown {
+                return Err(failure);
+            }
+            let hint = format!("look with `quorate list {machine}`, or {}", Repetition::advice(&key));
+            return Err(failure.hint(hint));
+        }
+    };
+    if !context.output.is_table() {
+        context.output.value(&creation).map_err(Failure::after_the_answer)?;
+    }
+    match &creation {
+        Outcome::Created(created) if context.output.is_table() => {
+            let row = vec![
+                format!("{}/{}", created.machine, created.id),
+                created.state.clone(),
+                created.revision.to_string(),
+                entry(created.term, created.index),
+            ];
+            let shown = context.output.table(&["INSTANCE", "STATE", "REVISION", "ENTRY"], vec![row]);
+            shown.map_err(Failure::after_the_answer)?;
+        }
+        Outcome::Created(_) | Outcome::Committed(_) | Outcome::Ignored(_) => {}
+        Outcome::Rejected(rejection) => {
+            if context.output.is_table() {
+                tell_rejection(context, rejection)?;
+            }
+            let hint = match creation.meaning().exit {
+                Exit::NotFound => context.similar_machine(&machine, &rejection.detail).await,
+                Exit::Conflict if rejection.code == RejectionCode::IdempotencyConflict => {
+                    Some(NEW_KEY.to_owned())
+                }
+                Exit::Conflict => Some(format!("`quorate get {target}` shows it")),
+                Exit::Ok
+                | Exit::Error
+                | Exit::Usage
+                | Exit::Rejected
+                | Exit::Unavailable
+                | Exit::Unknown
+                | Exit::Applied => None,
+            };
+            say_rejected(rejection, hint);
+        }
+    }
+    Ok(creation.meaning().exit)
+}

@@ -1,0 +1,92 @@
+//! `quorate delete`: deletes an instance or a machine.
+
+use quorate_api::meaning::Exit;
+use quorate_api::take::Deletion;
+use quorate_client::WriteOptions;
+
+use crate::commands::instance::write::{Repetition, say_rejected, tell_rejection, with_key};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::output::entry;
+use crate::target;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct DeleteArgs {
+    /// The instance (MACHINE/ID) or the machine (MACHINE) to delete
+    #[arg(value_name = "MACHINE[/ID]")]
+    target: String,
+    /// Delete the instance in any state; only operators may do this
+    #[arg(long, requires = "reason")]
+    force: bool,
+    /// The reason for --force, which goes to the log of the node
+    #[arg(long, value_name = "TEXT", requires = "force")]
+    reason: Option<String>,
+    #[command(flatten)]
+    repetition: Repetition,
+}
+
+pub(crate) async fn run(context: &mut Context, arguments: DeleteArgs) -> Result<Exit, Failure> {
+    let DeleteArgs { target, force, reason, repetition } = arguments;
+    let (machine, id) = target::split(&target)?;
+    let (key, options) = repetition.options();
+    let Some(id) = id else {
+        if force {
+            let hint = format!(
+                "name an instance as {machine}/ID, or leave out --force to delete a machine that has no instances"
+            );
+            return Err(Failure::usage(format!(
+                "--force deletes only an instance, but `{target}` names a machine"
+            ))
+            .hint(hint));
+        }
+        return delete_machine(context, &machine, &options).await.map_err(|failure| with_key(failure, &key));
+    };
+    let deletion = match context.client.delete(&machine, &id, reason.as_deref(), &options).await {
+        Ok(deletion) => deletion,
+        Err(error) => return Err(with_key(context.explain(Failure::of_write(error), &machine).await, &key)),
+    };
+    if !context.output.is_table() {
+        context.output.value(&deletion).map_err(Failure::after_the_answer)?;
+    }
+    match &deletion {
+        Deletion::Deleted(deleted) if context.output.is_table() => {
+            let row = vec![target.clone(), deleted.state.clone(), entry(deleted.term, deleted.index)];
+            let shown = context.output.table(&["DELETED", "STATE", "ENTRY"], vec![row]);
+            shown.map_err(Failure::after_the_answer)?;
+        }
+        Deletion::Deleted(_) => {}
+        Deletion::Rejected(rejection) => {
+            if context.output.is_table() {
+                tell_rejection(context, rejection)?;
+            }
+            let hint = (!force && rejection.state.is_some())
+                .then(|| "--force --reason TEXT deletes it in any state".to_owned());
+            say_rejected(rejection, hint);
+        }
+    }
+    Ok(deletion.meaning().exit)
+}
+
+/// Runs `delete MACHINE`: deletes a machine that has no instances.
+async fn delete_machine(
+    context: &mut Context,
+    machine: &str,
+    options: &WriteOptions,
+) -> Result<Exit, Failure> {
+    let deletion = match context.client.delete_machine(machine, options).await {
+        Ok(deletion) => deletion,
+        Err(error) => return Err(context.explain(Failure::of_write(error), machine).await),
+    };
+    if !context.output.is_table() {
+        context.output.value(&deletion).map_err(Failure::after_the_answer)?;
+    }
+    match &deletion {
+        Deletion::Deleted(deleted) if context.output.is_table() => {
+            let row = vec![machine.to_owned(), entry(deleted.term, deleted.index)];
+            context.output.table(&["DELETED", "ENTRY"], vec![row]).map_err(Failure::after_the_answer)?;
+        }
+        Deletion::Deleted(_) => {}
+        Deletion::Rejected(rejection) => say_rejected(rejection, None),
+    }
+    Ok(deletion.meaning().exit)
+}

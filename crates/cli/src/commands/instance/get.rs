@@ -1,0 +1,51 @@
+//! `quorate get`: shows an instance.
+
+use quorate_api::meaning::Exit;
+
+use crate::context::Context;
+use crate::error::Failure;
+use crate::output::moment;
+use crate::target::Target;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct GetArgs {
+    /// The instance
+    #[arg(value_name = "MACHINE/ID")]
+    target: String,
+}
+
+pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Failure> {
+    let GetArgs { target } = args;
+    let Target { machine, id } = Target::parse(&target)?;
+    let instance = match context.client.instance(&machine, &id).await {
+        Ok(instance) => instance,
+        Err(error) => return Err(context.explain(error, &machine).await),
+    };
+    if !context.output.is_table() {
+        context.output.value(&instance)?;
+        return Ok(Exit::Ok);
+    }
+    let mut rows = vec![
+        ("instance", format!("{}/{}", instance.machine, instance.id)),
+        ("state", instance.state),
+        ("revision", instance.revision.to_string()),
+        ("allowed", instance.allowed.join(", ")),
+        ("version", instance.version.to_string()),
+        ("created", moment(instance.created_ms)),
+        ("state since", moment(instance.since_ms)),
+        ("changed", moment(instance.changed_ms)),
+    ];
+    if let Some(deadline_ms) = instance.deadline_ms {
+        let name = if instance.is_final { "kept until" } else { "times out" };
+        rows.push((name, moment(deadline_ms)));
+    }
+    if instance.is_final {
+        rows.push(("final", "yes".to_owned()));
+    }
+    if !instance.context.is_empty() {
+        rows.push(("context", serde_json::Value::Object(instance.context).to_string()));
+    }
+    let rows = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
+    context.output.table(&["FIELD", "VALUE"], rows)?;
+    Ok(Exit::Ok)
+}

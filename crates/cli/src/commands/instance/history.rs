@@ -1,0 +1,105 @@
+//! The commands for instances: `create`, `get`, `list`, `count` and `history`.
+
+use std::cell::Cell;
+
+use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::meaning::Exit;
+
+use crate::commands::auth::key;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::output::stderr::note;
+use crate::output::{entry, moment, pages};
+use crate::target::Target;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct HistoryArgs {
+    /// The instance
+    #[arg(value_name = "MACHINE/ID")]
+    target: String,
+    /// First revision to show [default: the oldest]
+    #[arg(long, value_name = "REVISION")]
+    from: Option<u64>,
+    /// Stop after this many records, at the end of a revision
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// Verify each record's signature, and fail if any is invalid
+    #[arg(long)]
+    verify: bool,
+}
+
+pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit, Failure> {
+    let HistoryArgs { target, from, limit, verify } = args;
+    let Target { machine, id } = Target::parse(&target)?;
+    let last = if verify { "SIGNATURE" } else { "DATA" };
+    let head = ["REVISION", "OUTCOME", "EVENT", "FROM", "TO", "TIME", "ENTRY", last];
+    let invalid = Cell::new(0);
+    let request = async |context: &Context, page_len, from| match context
+        .client
+        .history(&machine, &id, from, Some(page_len))
+        .await
+    {
+        Ok(page) => {
+            if verify {
+                key::verify(&page, &invalid);
+            }
+            Ok(page)
+        }
+        Err(error) => Err(context.explain(error, &machine).await),
+    };
+    let row = |record: &HistoryRecord| {
+        let mut row = history_row(record);
+        row.push(match &record.data {
+            _ if verify => key::proof_of(&machine, &id, record),
+            Some(data) => serde_json::Value::Object(data.clone()).to_string(),
+            None => String::new(),
+        });
+        row
+    };
+    if let Some(next) = pages::show(context, limit, from, &head, row, request).await? {
+        note(&format!("there are more; continue with --from {next}"));
+    }
+    match invalid.get() {
+        0 => Ok(Exit::Ok),
+        invalid => Err(Failure::new(Exit::Error, format!("{invalid} signatures are invalid")).hint(
+            "someone has changed the history or the log: compare it with other nodes and with backups",
+        )),
+    }
+}
+
+/// The table row of a history record. The caller adds the last column (data or signature).
+fn history_row(record: &HistoryRecord) -> Vec<String> {
+    let [outcome, event, from, to] = change(&record.what);
+    vec![
+        record.revision.to_string(),
+        outcome,
+        event,
+        from,
+        to,
+        moment(record.time_ms),
+        entry(record.term, record.index),
+    ]
+}
+
+/// Returns four table cells for a record in an instance's history: outcome (such as "committed"), event, old state and new state.
+pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
+    match what {
+        HistoryKind::Created { to } => ["created".to_owned(), String::new(), String::new(), to.clone()],
+        HistoryKind::Committed { event, from, to } => {
+            ["committed".to_owned(), event.clone(), from.clone(), to.clone()]
+        }
+        HistoryKind::TimedOut { from, to } => {
+            ["timed out".to_owned(), String::new(), from.clone(), to.clone()]
+        }
+        HistoryKind::Forced { from, to } => ["forced".to_owned(), String::new(), from.clone(), to.clone()],
+        HistoryKind::Migrated { to } => ["migrated".to_owned(), String::new(), String::new(), to.clone()],
+        HistoryKind::Deleted { from } => ["deleted".to_owned(), String::new(), from.clone(), String::new()],
+        HistoryKind::Defined => ["defined".to_owned(), String::new(), String::new(), String::new()],
+        HistoryKind::Rejected { event, to, state, code } => [
+            format!("rejected: {}", code.as_str()),
+            event.clone().unwrap_or_default(),
+            state.clone(),
+            to.clone().unwrap_or_default(),
+        ],
+    }
+}

@@ -1,0 +1,77 @@
+//! `quorate list`: lists the instances of a machine.
+
+use std::time::Duration;
+
+use quorate_api::instance::InstanceSummary;
+use quorate_api::meaning::Exit;
+use quorate_client::ListQuery;
+
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::duration;
+use crate::output::stderr::note;
+use crate::output::{moment, pages};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ListArgs {
+    /// The machine name
+    machine: String,
+    /// Only list instances in this state
+    #[arg(long)]
+    state: Option<String>,
+    /// Only list instances that have been in their state at least this long, oldest first
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    older_than: Option<Duration>,
+    /// Only list instances that match this condition, e.g. 'ctx.amount > 100'
+    #[arg(long = "where", value_name = "CONDITION")]
+    condition: Option<String>,
+    /// Maximum number of instances to list
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+}
+
+pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, Failure> {
+    let ListArgs { machine, state, older_than, condition, limit } = args;
+    let machine = &machine;
+    let query = ListQuery { state, older_than, condition, ..ListQuery::default() };
+    let head = ["ID", "STATE", "REVISION", "VERSION", "SINCE"];
+    let request = async |context: &Context, page_len, cursor| {
+        let page = ListQuery { limit: Some(page_len), cursor, ..query.clone() };
+        match context.client.list(machine, &page).await {
+            Ok(page) => Ok(page),
+            Err(error) => Err(explain_list(context, error, machine, query.state.as_deref()).await),
+        }
+    };
+    if pages::show(context, limit, None, &head, list_row, request).await?.is_some() {
+        note("there are more; a larger --limit shows them");
+    }
+    Ok(Exit::Ok)
+}
+
+/// Converts an error of `list` into a failure, with a spelling hint for an unknown machine or state.
+/// The hint needs another request to the cluster, so it is not looked up after other errors, such as a timeout.
+async fn explain_list(
+    context: &Context,
+    error: quorate_client::ClientError,
+    machine: &str,
+    state: Option<&str>,
+) -> Failure {
+    let failure = context.explain(error, machine).await;
+    if failure.exit != Exit::Usage {
+        return failure;
+    }
+    match context.similar_word(machine, None, None, state, &failure.what).await {
+        Some(hint) => failure.hint(hint),
+        None => failure,
+    }
+}
+
+fn list_row(row: &InstanceSummary) -> Vec<String> {
+    vec![
+        row.id.clone(),
+        row.state.clone(),
+        row.revision.to_string(),
+        row.version.to_string(),
+        moment(row.since_ms),
+    ]
+}

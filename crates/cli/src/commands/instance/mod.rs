@@ -1,0 +1,12 @@
+//! Commands that read and write instances. `write` holds what the writing commands share.
+
+pub(crate) mod count;
+pub(crate) mod create;
+pub(crate) mod delete;
+pub(crate) mod get;
+pub(crate) mod history;
+pub(crate) mod list;
+pub(crate) mod propose;
+pub(crate) mod take;
+pub(crate) mod transact;
+mod write;

@@ -1,0 +1,68 @@
+//! `quorate transact`: applies several writes atomically.
+
+use std::path::PathBuf;
+
+use quorate_api::batch::Mutation;
+use quorate_api::meaning::Exit;
+use quorate_api::outcome::Outcome;
+use quorate_api::transaction::{Transaction, TransactionOutcome};
+
+use crate::commands::instance::write::{Repetition, say_rejected, with_key};
+use crate::context::Context;
+use crate::error::Failure;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct TransactArgs {
+    /// A JSON file: {"steps": [{"machine": "job", "id": "1", "event": "start"}, ...]}; `-` is stdin
+    file: PathBuf,
+    #[command(flatten)]
+    repetition: Repetition,
+}
+
+pub(crate) async fn run(context: &mut Context, arguments: TransactArgs) -> Result<Exit, Failure> {
+    let TransactArgs { file, repetition } = arguments;
+    let text = match file.to_str() {
+        Some("-") => std::io::read_to_string(std::io::stdin()),
+        _ => std::fs::read_to_string(&file),
+    };
+    let text = text.map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
+    let transaction: Transaction = serde_json::from_str(&text).map_err(|error| {
+        Failure::usage(format!("{} is not a valid transaction: {error}", file.display()))
+            .hint(r#"write {"steps":[{"machine":"job","id":"1","event":"start"}]}"#)
+    })?;
+    let (key, options) = repetition.options();
+    let outcome = match context.client.transact(&transaction, &options).await {
+        Ok(outcome) => outcome,
+        Err(error) => return Err(with_key(Failure::of_write(error), &key)),
+    };
+    if !context.output.is_table() {
+        context.output.value(&outcome).map_err(Failure::after_the_answer)?;
+    }
+    match &outcome {
+        TransactionOutcome::Committed { steps } if context.output.is_table() => {
+            let rows = transaction.steps.iter().zip(steps).map(step_row).collect();
+            let shown = context.output.table(&["INSTANCE", "OUTCOME", "STATE", "REVISION"], rows);
+            shown.map_err(Failure::after_the_answer)?;
+        }
+        TransactionOutcome::Committed { .. } => {}
+        TransactionOutcome::Rejected { step, rejection } => {
+            let place = step.and_then(|step| usize::try_from(step).ok());
+            let failed = place.and_then(|place| Some((place + 1, transaction.steps.get(place)?)));
+            let hint = failed.map(|(number, Mutation { machine, id, .. })| {
+                format!("step {number}, {machine}/{id}, was not possible, so nothing has happened")
+            });
+            say_rejected(rejection, hint);
+        }
+    }
+    Ok(outcome.meaning().exit)
+}
+
+fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
+    let (what, state, revision) = match outcome {
+        Outcome::Created(created) => ("created", &created.state, created.revision),
+        Outcome::Committed(committed) => ("committed", &committed.to, committed.revision),
+        Outcome::Ignored(ignored) => ("ignored", &ignored.state, ignored.revision),
+        Outcome::Rejected(_) => return vec![format!("{}/{}", step.machine, step.id), "rejected".to_owned()],
+    };
+    vec![format!("{}/{}", step.machine, step.id), what.to_owned(), state.clone(), revision.to_string()]
+}

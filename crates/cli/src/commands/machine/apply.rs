@@ -1,0 +1,62 @@
+//! `quorate apply`: uploads machine definitions.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate_api::meaning::Exit;
+use quorate_client::DefinitionFormat;
+use quorate_machine::{Definition, Format};
+
+use super::short;
+use crate::commands::machine::file::DefinitionFile;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::output::OutputFormat;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ApplyArgs {
+    /// Definition files, in TOML or JSON
+    #[arg(required = true)]
+    files: Vec<PathBuf>,
+}
+
+pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, Failure> {
+    let ApplyArgs { files } = args;
+    let sources = files.iter().map(|path| DefinitionFile::read(path)).collect::<Result<Vec<_>, _>>()?;
+    sources.iter().for_each(DefinitionFile::tell);
+    let definitions = sources.iter().map(|source| source.checked.definition.clone());
+    let Some(definitions) = definitions.collect::<Option<Vec<Arc<Definition>>>>() else {
+        return Err(Failure::new(Exit::Error, "nothing was applied: a definition has errors")
+            .hint("`quorate check FILE` checks without a cluster"));
+    };
+    let mut all = Vec::new();
+    for (source, definition) in sources.into_iter().zip(definitions) {
+        let format = match source.format {
+            Format::Toml => DefinitionFormat::Toml,
+            Format::Json => DefinitionFormat::Json,
+        };
+        let applied =
+            context.client.apply(definition.name(), format, source.text).await.map_err(|error| {
+                let failure = Failure::of_write(error);
+                Failure { what: format!("{}: {}", source.path.display(), failure.what), ..failure }
+            })?;
+        // With `jsonl`, print each result at once, so that the user sees the applied definitions even if a later file is refused.
+        if context.output.format == OutputFormat::Jsonl {
+            context.output.value(&applied)?;
+        }
+        all.push(applied);
+    }
+    match context.output.format {
+        OutputFormat::Json => context.output.value(&all)?,
+        OutputFormat::Jsonl => {}
+        OutputFormat::Table => {
+            let rows = all.into_iter().map(|applied| {
+                let result = if applied.created { "new" } else { "unchanged" };
+                let version = applied.version.to_string();
+                vec![applied.machine, version, result.to_owned(), short(&applied.hash)]
+            });
+            context.output.table(&["MACHINE", "VERSION", "RESULT", "HASH"], rows.collect())?;
+        }
+    }
+    Ok(Exit::Ok)
+}

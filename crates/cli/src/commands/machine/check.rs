@@ -1,0 +1,159 @@
+//! The commands for definitions: `apply`, `machines`, `machine` and `check`.
+
+use std::path::{Path, PathBuf};
+
+use quorate_api::meaning::Exit;
+use quorate_machine::{Definition, Diagnostic};
+use serde::Serialize;
+
+use super::simulate;
+use crate::commands::machine::file::DefinitionFile;
+use crate::error::Failure;
+use crate::options::json_object;
+use crate::output::stderr::note;
+use crate::output::{Output, OutputFormat};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct CheckArgs {
+    /// The files with the machine definitions to check, in TOML or JSON
+    #[arg(required = true)]
+    files: Vec<PathBuf>,
+    /// Treat warnings as errors
+    #[arg(long)]
+    strict: bool,
+    /// Play events on a new instance and show each step, as in 'pay {"amount":30}, +30m, ann: ship'; +30m lets time pass, and ann is the caller
+    #[arg(long, value_name = "STEPS")]
+    run: Option<String>,
+    /// The initial context of the instance that --run creates: a JSON object
+    #[arg(long, value_name = "JSON", requires = "run")]
+    context: Option<String>,
+}
+
+/// The result for one file in the JSON output of `check`.
+#[derive(Serialize)]
+struct CheckReport {
+    file: String,
+    ok: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    machine: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hash: Option<String>,
+    /// The reason why the file was not read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    errors: Vec<quorate_api::definition::DefinitionError>,
+    warnings: Vec<quorate_api::definition::DefinitionError>,
+}
+
+pub(crate) fn run(output: &mut Output, arguments: CheckArgs) -> Result<Exit, Failure> {
+    let CheckArgs { files, strict, run, context } = arguments;
+    if let Some(steps) = run {
+        return check_and_simulate(output, &files, context, &steps);
+    }
+    let mut reports = Vec::new();
+    let mut unread = None;
+    for path in &files {
+        let mut source = match DefinitionFile::read(path) {
+            Ok(source) => source,
+            // Report the unreadable file, and continue with the other files.
+            Err(failure) => {
+                failure.tell();
+                reports.push(CheckReport::unread(path, &failure));
+                // If several files fail, `Exit::Usage` takes priority: it tells scripts that repeating the command cannot help.
+                if unread != Some(Exit::Usage) {
+                    unread = Some(failure.exit);
+                }
+                continue;
+            }
+        };
+        if strict {
+            source.checked = source.checked.strict();
+        }
+        if output.is_table() {
+            source.tell();
+        }
+        reports.push(CheckReport::new(&source));
+    }
+    let all_ok = reports.iter().all(|report| report.ok);
+    match output.format {
+        OutputFormat::Json => output.value(&reports)?,
+        OutputFormat::Jsonl => reports.iter().try_for_each(|report| output.value(report))?,
+        OutputFormat::Table => {
+            let rows = reports.iter().map(CheckReport::row).collect();
+            output.table(&["FILE", "RESULT", "MACHINE", "VERSION", "ERRORS", "WARNINGS"], rows)?;
+        }
+    }
+    if reports.len() > 1 && !all_ok {
+        let wrong = reports.iter().filter(|report| !report.ok).count();
+        note(&format!("{wrong} of {} files are not ok", reports.len()));
+    }
+    Ok(if all_ok { Exit::Ok } else { unread.unwrap_or(Exit::Error) })
+}
+
+/// Runs `check FILE --run STEPS`: checks one definition, then applies the steps to a new instance without a cluster.
+fn check_and_simulate(
+    output: &mut Output,
+    files: &[PathBuf],
+    context: Option<String>,
+    steps: &str,
+) -> Result<Exit, Failure> {
+    let [file] = files else { return Err(Failure::usage("--run needs exactly one file")) };
+    if let Some(context) = &context {
+        json_object("--context", context)?;
+    }
+    let source = DefinitionFile::read(file)?;
+    source.tell();
+    match &source.checked.definition {
+        Some(definition) => simulate::run(output, definition, context, steps),
+        None => Err(Failure::new(Exit::Error, "the definition has errors")),
+    }
+}
+
+impl CheckReport {
+    fn new(source: &DefinitionFile) -> CheckReport {
+        let file = source.path.to_string_lossy();
+        let error = |diagnostic: &Diagnostic| diagnostic.error(&file, &source.text);
+        let definition = source.checked.definition.as_deref();
+        CheckReport {
+            file: source.path.to_string_lossy().into_owned(),
+            ok: definition.is_some(),
+            machine: definition.map(|definition| definition.name().to_owned()),
+            version: definition.map(Definition::version),
+            hash: definition.map(|definition| definition.hash().to_string()),
+            error: None,
+            errors: source.checked.errors.iter().map(error).collect(),
+            warnings: source.checked.warnings.iter().map(error).collect(),
+        }
+    }
+
+    fn unread(path: &Path, failure: &Failure) -> CheckReport {
+        CheckReport {
+            file: path.to_string_lossy().into_owned(),
+            ok: false,
+            machine: None,
+            version: None,
+            hash: None,
+            error: Some(failure.what.clone()),
+            errors: Vec::new(),
+            warnings: Vec::new(),
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
+        vec![
+            self.file.clone(),
+            match (self.ok, &self.error) {
+                (true, _) => "ok",
+                (false, None) => "refused",
+                (false, Some(_)) => "unread",
+            }
+            .to_owned(),
+            self.machine.clone().unwrap_or_default(),
+            self.version.map(|version| version.to_string()).unwrap_or_default(),
+            self.errors.len().to_string(),
+            self.warnings.len().to_string(),
+        ]
+    }
+}

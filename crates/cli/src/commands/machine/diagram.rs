@@ -1,0 +1,69 @@
+//! `quorate diagram`: draws a machine.
+
+use std::path::Path;
+
+use quorate_api::meaning::Exit;
+use quorate_machine::diagram::Counts;
+use quorate_machine::{Definition, Format, diagram};
+
+use crate::commands::machine::file::DefinitionFile;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::Common;
+use crate::output::Output;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct DiagramArgs {
+    /// A definition file, or the name of a machine in the cluster (which adds instance counts)
+    #[arg(value_name = "FILE|MACHINE")]
+    source: String,
+    /// Diagram format
+    #[arg(long, value_enum, default_value_t = DiagramFormat::Text)]
+    format: DiagramFormat,
+}
+
+/// The output formats of the `diagram` command, which draws a state machine.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub(crate) enum DiagramFormat {
+    /// Plain text, for the terminal
+    Text,
+    /// An SVG image, for web pages
+    Svg,
+    /// Mermaid source, for Markdown
+    Mermaid,
+}
+
+pub(crate) async fn run(output: &mut Output, common: &Common, args: DiagramArgs) -> Result<Exit, Failure> {
+    let (source, format) = (args.source.as_str(), args.format);
+    let (name, draw): (_, fn(&Definition, &Counts) -> String) = match format {
+        DiagramFormat::Text => ("text", diagram::text),
+        DiagramFormat::Svg => ("svg", diagram::svg),
+        DiagramFormat::Mermaid => ("mermaid", diagram::mermaid),
+    };
+    if Format::of_file_name(source).is_none() {
+        quorate_machine::check_name(source).map_err(|why| {
+            Failure::usage(format!("`{source}` is neither a .toml or .json file nor a machine: {why}"))
+        })?;
+        return picture(&mut Context::new(common)?, source, None, name).await;
+    }
+    let file = DefinitionFile::read(Path::new(source))?;
+    file.tell();
+    let Some(definition) = &file.checked.definition else {
+        return Err(Failure::new(Exit::Error, "the definition has errors"));
+    };
+    output.line(draw(definition, &Counts::new()).trim_end())?;
+    Ok(Exit::Ok)
+}
+
+pub(super) async fn picture(
+    context: &mut Context,
+    name: &str,
+    version: Option<u64>,
+    format: &str,
+) -> Result<Exit, Failure> {
+    match context.client.diagram(name, version, format).await {
+        Ok(picture) => context.output.line(picture.trim_end())?,
+        Err(error) => return Err(context.explain(error, name).await),
+    }
+    Ok(Exit::Ok)
+}

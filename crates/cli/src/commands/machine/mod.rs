@@ -1,0 +1,80 @@
+//! Commands for machine definitions. `quorate machine list` and `show` are in this file; `file` reads the definition files for `apply`, `check` and `diagram`; `simulate` is `check --run`.
+
+pub(crate) mod apply;
+pub(crate) mod check;
+pub(crate) mod diagram;
+mod file;
+pub(crate) mod migrate;
+mod simulate;
+
+use quorate_api::definition::MachineSummary;
+use quorate_api::meaning::Exit;
+
+use crate::commands::machine::diagram::picture;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::output::stderr::note;
+use crate::output::{number, pages};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum MachineCommand {
+    /// List the machines in the cluster
+    List {
+        /// Maximum number of machines to list
+        #[arg(long, value_name = "N")]
+        limit: Option<u64>,
+    },
+    /// Show a machine's definition
+    Show {
+        /// The machine name
+        name: String,
+        /// Version to show [default: the latest]
+        #[arg(long, value_name = "N")]
+        version: Option<u64>,
+    },
+}
+
+pub(crate) async fn run(context: &mut Context, command: MachineCommand) -> Result<Exit, Failure> {
+    match command {
+        MachineCommand::List { limit } => list(context, limit).await,
+        MachineCommand::Show { name, version } => show(context, &name, version).await,
+    }
+}
+
+async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, Failure> {
+    let head = ["MACHINE", "VERSION", "INSTANCES", "HASH", "DESCRIPTION"];
+    let request = async |context: &Context, page_len, cursor| {
+        Ok(context.client.machines(Some(page_len), cursor).await?)
+    };
+    if pages::show(context, limit, None, &head, machine_row, request).await?.is_some() {
+        note("there are more; a larger --limit shows them");
+    }
+    Ok(Exit::Ok)
+}
+
+fn machine_row(machine: &MachineSummary) -> Vec<String> {
+    vec![
+        machine.machine.clone(),
+        machine.version.to_string(),
+        number(machine.instances),
+        short(&machine.hash),
+        machine.description.clone().unwrap_or_default(),
+    ]
+}
+
+async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result<Exit, Failure> {
+    quorate_machine::check_name(name).map_err(|why| Failure::usage(format!("`{name}`: {why}")))?;
+    if context.output.is_table() {
+        return picture(context, name, version, "text").await;
+    }
+    match context.client.machine(name, version).await {
+        Ok(definition) => context.output.value(&definition)?,
+        Err(error) => return Err(context.explain(error, name).await),
+    }
+    Ok(Exit::Ok)
+}
+
+/// The first digits of a hash, which are enough for people.
+fn short(hash: &str) -> String {
+    hash.get(..12).unwrap_or(hash).to_owned()
+}

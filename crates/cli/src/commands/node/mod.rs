@@ -1,0 +1,7 @@
+//! Commands that run a node or work on its files. None of them is a client of a running cluster, except `join`, which implements `server --join`.
+
+pub(crate) mod config;
+mod join;
+pub(crate) mod log;
+pub(crate) mod recover;
+pub(crate) mod server;

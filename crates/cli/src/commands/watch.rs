@@ -1,0 +1,98 @@
+//! `quorate watch`: follows the change feed.
+
+use quorate_api::feed::{Event, EventFilter, Position};
+use quorate_api::meaning::Exit;
+use quorate_client::ClientError;
+
+use crate::commands::instance::history::change;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::output::moment;
+use crate::output::stderr::{note, warn};
+use crate::signals::Signals;
+use crate::target;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct WatchArgs {
+    /// Only show changes to this machine or instance
+    #[arg(value_name = "MACHINE[/ID]")]
+    target: Option<String>,
+    /// Only show changes that enter this state
+    #[arg(long)]
+    state: Option<String>,
+    /// Start after this feed position [default: now]
+    #[arg(long, value_name = "POSITION")]
+    from: Option<Position>,
+}
+
+pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, Failure> {
+    let WatchArgs { target, state, from } = args;
+    let filter = filter(target.as_deref(), state)?;
+    warn_of_unknown_names(context, &filter).await;
+    let mut watch = context.client.watch(filter, from);
+    let mut is_first = true;
+    let mut signals = Signals::new()?;
+    let ended = loop {
+        let event = tokio::select! {
+            event = watch.next() => match event {
+                Ok(event) => event,
+                Err(error) => break Err(error),
+            },
+            () = signals.stop() => break Ok(Exit::Ok),
+        };
+        if !context.output.is_table() {
+            context.output.value(&event)?;
+        } else {
+            if std::mem::take(&mut is_first) {
+                context
+                    .output
+                    .line(&format!("{:24}  {:30}  {:9}  CHANGE", "TIME", "INSTANCE", "REVISION"))?;
+            }
+            context.output.line(&line(&event))?;
+        }
+    };
+    let is_cut_off = matches!(ended, Err(ClientError::NotAccepted { .. }));
+    if let Some(position) = watch.position().filter(|_| ended.is_ok() || is_cut_off) {
+        if is_cut_off {
+            warn("the watch cannot reconnect to any node");
+        }
+        note(&format!("continue with --from {position}"));
+    }
+    Ok(ended?)
+}
+
+fn line(event: &Event) -> String {
+    let instance = match &event.id {
+        Some(id) => format!("{}/{id}", event.machine),
+        None => event.machine.clone(),
+    };
+    let record = &event.record;
+    let [outcome, name, from, to] = change(&record.what);
+    let way = match (from.is_empty(), to.is_empty()) {
+        (true, true) => outcome,
+        (true, false) => format!("{outcome} {to}"),
+        (false, true) => format!("{outcome} {from}"),
+        (false, false) if name.is_empty() => format!("{from} ─▶ {to}  ({outcome})"),
+        (false, false) => format!("{from} ─{name}─▶ {to}"),
+    };
+    format!("{:24}  {instance:30}  {:<9}  {way}", moment(record.time_ms), record.revision)
+}
+
+/// Warns if the filter names an unknown machine or state, because it would match nothing. This is not an error: the name may be defined later.
+pub(super) async fn warn_of_unknown_names(context: &Context, filter: &EventFilter) {
+    let Some(machine) = &filter.machine else { return };
+    match (context.client.count(machine).await, &filter.state) {
+        (Err(ClientError::Refused { problem, .. }), _) => warn(&problem.detail),
+        (Ok(count), Some(state)) if !count.states.contains_key(state) => {
+            let states = count.states.into_keys().collect::<Vec<_>>().join(", ");
+            warn(&format!("{machine} has no state {state}; its states are: {states}"));
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, Failure> {
+    let Some(target) = target else { return Ok(EventFilter { state, ..EventFilter::default() }) };
+    let (machine, id) = target::split(target)?;
+    Ok(EventFilter { machine: Some(machine), id, state })
+}

@@ -9,7 +9,7 @@ groups:
         annotations:
           summary: "The cluster has no leader. All writes and all linearizable reads wait."
           cause: "A majority of the voters is down, cannot reach each other, or has full disks."
-          action: "`quorate why` names the nodes. Start them or repair their network. If they are lost forever, see docs/lost-quorum.md."
+          action: "`quorate doctor` names the nodes. Start them or repair their network. If they are lost forever, see docs/lost-quorum.md."
 
       - alert: QuorateVoterMissing
         expr: "(quorate_voters_active > 0) < quorate_voters"
@@ -18,7 +18,7 @@ groups:
         annotations:
           summary: "A voter does not answer the leader. The cluster serves, but a cluster of three stops with the next failure."
           cause: "The node is down, hangs, or has lost its network."
-          action: "`quorate why` names the node. Start it. If its disk is lost, remove the node and let a new one join."
+          action: "`quorate doctor` names the node. Start it. If its disk is lost, remove the node and let a new one join."
 
       - alert: QuorateDiskFull
         expr: "quorate_log_paused == 1"
@@ -53,7 +53,7 @@ groups:
         annotations:
           summary: "The clocks of the leader and of another node differ by more than a second. Timestamps follow the clocks of a quorum."
           cause: "The time synchronisation (NTP, chrony) of a machine does not work."
-          action: "`quorate why` names the machine. Repair its time synchronisation."
+          action: "`quorate doctor` names the machine. Repair its time synchronisation."
 
       - alert: QuorateLogNotCompacted
         expr: "increase(quorate_snapshots_failed_total[30m]) > 0"
@@ -95,7 +95,7 @@ groups:
         annotations:
           summary: "Timers of the state machine fire more than five seconds late."
           cause: "The leader cannot commit entries in time, or the state machine works slowly."
-          action: "`quorate why` names slow disks and missing nodes. Otherwise compare the apply times in the dashboard."
+          action: "`quorate doctor` names slow disks and missing nodes. Otherwise compare the apply times in the dashboard."
 
       - alert: QuoratePeerDisconnected
         expr: "quorate_peer_connected == 0"
@@ -104,7 +104,7 @@ groups:
         annotations:
           summary: "A node has no connection to another member. If one of them leads, the other gets no entries."
           cause: "The member is down, the network between the two is cut, or one rejects the other."
-          action: "`quorate why` names the nodes and the reason."
+          action: "`quorate doctor` names the nodes and the reason."
 
       - alert: QuorateTwoVoters
         expr: "max by (job) (quorate_voters) == 2"
@@ -138,4 +138,4 @@ groups:
         annotations:
           summary: "A webhook has received no events for five minutes. It loses events once the feed no longer keeps them."
           cause: "The receiver is down or returns errors, the cluster was restored, or the next event is no longer kept."
-          action: "`quorate webhooks list` shows the state and the error. Repair the receiver, or resume the webhook with `quorate webhooks set`."
+          action: "`quorate webhook list` shows the state and the error. Repair the receiver, or resume the webhook with `quorate webhook set`."

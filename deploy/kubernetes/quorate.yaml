@@ -74,7 +74,7 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: { fieldPath: metadata.name }
-            # Also for `kubectl exec quorate-0 -- quorate why`.
+            # Also for `kubectl exec quorate-0 -- quorate doctor`.
             - name: QUORATE_CERTS
               value: /etc/quorate/$(POD_NAME)
           ports:

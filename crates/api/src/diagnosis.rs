@@ -1,4 +1,4 @@
-//! Diagnoses a cluster: lists the problems that its status shows, most severe first, each with advice. The readiness probe, `quorate why` and the
+//! Diagnoses a cluster: lists the problems that its status shows, most severe first, each with advice. The readiness probe, `quorate doctor` and the
 //! warnings of the command line all use this module, so that they agree.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -218,15 +218,15 @@ fn failing_webhook(webhook: &FailingWebhook) -> Finding {
     let (why, action) = match state {
         WebhookState::Active | WebhookState::Paused => (
             "its deliveries fail",
-            "`quorate webhooks list` shows the error. Repair the receiver; delivery resumes by itself",
+            "`quorate webhook list` shows the error. Repair the receiver; delivery resumes by itself",
         ),
         WebhookState::Restored => (
             "it was stopped by the restore of this cluster",
-            "check which events the receiver has seen, then resume it with `quorate webhooks set`",
+            "check which events the receiver has seen, then resume it with `quorate webhook set`",
         ),
         WebhookState::Compacted => (
             "its next event is no longer kept",
-            "resynchronize the receiver, then give it a new position with `quorate webhooks set --from`",
+            "resynchronize the receiver, then give it a new position with `quorate webhook set --from`",
         ),
     };
     finding(

@@ -10,7 +10,7 @@ pub(crate) fn for_command_line(hint: &str) -> String {
 }
 
 /// Translates an HTTP route into the equivalent `quorate` command, or a query parameter into the equivalent flag. For example, `GET /v1/machines`
-/// becomes `quorate machines`.
+/// becomes `quorate machine list`.
 fn command_of(route: &str) -> Option<String> {
     if route == "version" {
         return Some("--version".to_owned());
@@ -23,8 +23,8 @@ fn command_of(route: &str) -> Option<String> {
     Some(match parts.as_slice() {
         [""] => "quorate --help".to_owned(),
         ["v1", "cluster"] => "quorate cluster status".to_owned(),
-        ["v1", "machines"] => "quorate machines".to_owned(),
-        ["v1", "machines", machine] => format!("quorate machine {machine}"),
+        ["v1", "machines"] => "quorate machine list".to_owned(),
+        ["v1", "machines", machine] => format!("quorate machine show {machine}"),
         ["v1", "machines", machine, "instances"] => format!("quorate list {machine}"),
         ["v1", "machines", machine, "count"] => format!("quorate count {machine}"),
         _ => return None,
@@ -47,7 +47,7 @@ mod tests {
             ("`GET /v1/machines/job/count` names all states", "`quorate count job` names all states"),
             (
                 "`GET /v1/machines` lists all; `GET /` too",
-                "`quorate machines` lists all; `quorate --help` too",
+                "`quorate machine list` lists all; `quorate --help` too",
             ),
             ("leave `version` out, begin at `from=7`", "leave `--version` out, begin at `--from 7`"),
             ("GET / and `--help` stay, `also this", "GET / and `--help` stay, `also this"),

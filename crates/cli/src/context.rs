@@ -59,9 +59,9 @@ impl Context {
             return None;
         }
         match did_you_mean(machine, names) {
-            Some(_) if said.contains(GUESS) => Some("`quorate machines` lists all of them".to_owned()),
-            Some(name) => Some(format!("did you mean `{name}`? `quorate machines` lists all of them")),
-            None => Some("`quorate machines` lists the machines, `quorate apply FILE` adds one".to_owned()),
+            Some(_) if said.contains(GUESS) => Some("`quorate machine list` lists all of them".to_owned()),
+            Some(name) => Some(format!("did you mean `{name}`? `quorate machine list` lists all of them")),
+            None => Some("`quorate machine list` lists the machines, `quorate apply FILE` adds one".to_owned()),
         }
     }
 

@@ -189,7 +189,7 @@ fn became_new(defined: &Defined) -> Result<bool, Failure> {
         DefineOutcome::UnknownOldState { state, version } => (
             ProblemCode::InvalidDefinition,
             format!("`migrate.states` renames {state:?}, which is not a state of version {version}"),
-            format!("`quorate machine {machine} --version {version}` shows its states"),
+            format!("`quorate machine show {machine} --version {version}` shows its states"),
         ),
         DefineOutcome::LimitReached { max_definitions } => (
             ProblemCode::LimitReached,

@@ -37,7 +37,7 @@ async function webhooks(signal, repeat) {
     const page = await ask("/v1/webhooks");
     const rows = page.webhooks.map((webhook) => [webhook.name, webhook.state, number(webhook.lag), webhook.url, webhook.error && make("span", { class: "bad" }, webhook.error)]);
     put(list, table(["Name", "State", "#Behind", "Address", "Last error"], rows, "There is no webhook."),
-      make("p", { class: "hint" }, "Add one with ", make("code", {}, "quorate webhooks set NAME URL"), "."));
+      make("p", { class: "hint" }, "Add one with ", make("code", {}, "quorate webhook set NAME URL"), "."));
   });
 }
 

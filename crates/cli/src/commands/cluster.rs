@@ -79,7 +79,7 @@ async fn status(context: &mut Context) -> Result<Exit, Failure> {
     let findings = findings(std::slice::from_ref(&status));
     findings.iter().for_each(|finding| warn(&finding.what));
     if !findings.is_empty() {
-        note("`quorate why` says what to do");
+        note("`quorate doctor` says what to do");
     }
     Ok(if status.members.is_empty() { Exit::Unavailable } else { Exit::Ok })
 }

@@ -54,10 +54,10 @@ pub(crate) async fn ask_cluster(config: &ClientConfig, timeout: Duration) -> Vec
     answers
 }
 
-/// The result of `quorate why`: the problems of the cluster, and its status.
+/// The result of `quorate doctor`: the problems of the cluster, and its status.
 #[derive(Serialize)]
 pub(crate) struct Diagnosis {
-    /// True if `quorate why` found no problem in the cluster.
+    /// True if `quorate doctor` found no problem in the cluster.
     healthy: bool,
     /// The problems of the cluster, the most serious first.
     pub(crate) findings: Vec<Finding>,

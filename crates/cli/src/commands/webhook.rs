@@ -102,7 +102,7 @@ async fn present(context: &Context, name: &str) -> Result<SetWebhook, Failure> {
     let found = list.webhooks.into_iter().find(|webhook| webhook.name == name);
     let webhook = found.ok_or_else(|| {
         Failure::new(Exit::NotFound, format!("there is no webhook {name}"))
-            .hint("`quorate webhooks list` lists all")
+            .hint("`quorate webhook list` lists all")
     })?;
     Ok(SetWebhook { url: webhook.url, filter: webhook.filter, paused: false, from: None })
 }

@@ -107,7 +107,7 @@ pub(crate) async fn run(
     if hopeless == found.rows && hopeless > 0 {
         let what = format!("{machine} has none of the events and states in this file: nothing was proposed");
         return Err(
-            Failure::usage(what).hint("check the name of the machine: `quorate machines` lists all machines")
+            Failure::usage(what).hint("check the name of the machine: `quorate machine list` lists all machines")
         );
     }
     let mut report = Report {

@@ -29,7 +29,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     quorate(&[&at[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
     quorate(&[&at[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
 
-    let why = quorate(&[&at[..], &["why", "-o", "json"]].concat());
+    let why = quorate(&[&at[..], &["doctor", "-o", "json"]].concat());
     let findings = why.json()["findings"].as_array().expect("a list").clone();
     assert!(
         findings.iter().all(|finding| finding["code"] == "slow_disk"),
@@ -234,7 +234,7 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
         "out:1. there is no leader: node 1 has an empty data directory",
         "out:start all nodes of `cluster.members`",
     ];
-    server.run(&["why"]).check(6, &words);
+    server.run(&["doctor"]).check(6, &words);
 }
 
 /// The archive of `debug zip` must contain no secret, because operators attach it to bug reports.

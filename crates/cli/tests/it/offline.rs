@@ -22,7 +22,7 @@ fn help_opens_with_three_examples_and_names_the_exit_codes() {
 
 #[test]
 fn every_command_tells_its_flags() {
-    let verbs = "dev server apply machines machine check create propose get list count history import cluster log recover config completions";
+    let verbs = "dev server apply machine check create propose get list count history import cluster log recover config completions";
     for verb in verbs.split(' ') {
         let help = quorate(&[verb, "--help"]);
         help.check(0, &["out:Usage: quorate"]);
@@ -64,11 +64,11 @@ fn a_wrong_call_ends_with_2_and_says_what_is_wrong() {
         // Regression test: the error for an invalid `--key` named an HTTP header instead of the flag.
         (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': it contains 'ö'"),
         (&["get", "über/b"], "only ASCII letters"),
-        (&["machines", "-o", "xml"], "table"),
-        (&["machines", "--endpoint", "https://a"], "needs the certificate of the cluster"),
-        (&["machines", "--endpoint", ","], "the list of endpoints is empty"),
-        (&["machines", "--timeout", "soon"], "as in 500ms, 10s or 1m"),
-        (&["machines", "--timeout", "0"], "longer than 0"),
+        (&["machine", "list", "-o", "xml"], "table"),
+        (&["machine", "list", "--endpoint", "https://a"], "needs the certificate of the cluster"),
+        (&["machine", "list", "--endpoint", ","], "the list of endpoints is empty"),
+        (&["machine", "list", "--timeout", "soon"], "as in 500ms, 10s or 1m"),
+        (&["machine", "list", "--timeout", "0"], "longer than 0"),
         (&["dev", "--nodes", "0"], "1..=9"),
         (&["dev", "--nodes", "9", "--api-port", "65530"], "leaves no ports"),
         (&["import", "x.csv"], "--machine"),
@@ -92,8 +92,8 @@ fn the_usage_line_does_not_name_flags_that_the_environment_sets() {
     let usage = run(&["get"], "5s");
     usage.check(2, &["err:Usage: quorate get"]);
     assert!(!usage.stderr.contains("--endpoint"), "{usage:#?}");
-    run(&["machines"], "5s").check(6, &["err:no listener at 127.0.0.1:1"]);
-    run(&["machines"], "soon").check(2, &["err:QUORATE_TIMEOUT `soon`"]);
+    run(&["machine", "list"], "5s").check(6, &["err:no listener at 127.0.0.1:1"]);
+    run(&["machine", "list"], "soon").check(2, &["err:QUORATE_TIMEOUT `soon`"]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn without_a_listener_it_ends_with_6_and_says_what_to_do() {
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
     let told = format!("err:no listener at {address} (connection refused)");
-    for verb in [&["machines"][..], &["get", "a/b"], &["propose", "a/b", "start"], &["cluster", "status"]] {
+    for verb in [&["machine", "list"][..], &["get", "a/b"], &["propose", "a/b", "start"], &["cluster", "status"]] {
         let arguments = [&["--endpoint", &address], verb].concat();
         let run = quorate(&arguments);
         run.check(6, &[&told, "err:is `quorate dev`", "err:QUORATE_ENDPOINTS"]);
@@ -237,7 +237,7 @@ fn a_command_that_waits_gives_the_reason_and_ends_in_its_time() {
     // A node that hangs: it accepts connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("a bound socket has an address").to_string();
-    let mut child = program(&["--endpoint", &address, "--timeout", "4s", "machines"])
+    let mut child = program(&["--endpoint", &address, "--timeout", "4s", "machine", "list"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -323,11 +323,11 @@ fn rejected_rows_never_replace_the_imported_file() {
     assert_eq!(std::fs::read_to_string(&import).expect("read"), "id,event\na,start\n");
 }
 
-/// Regression test: if the present filter could not be read, `webhooks set` replaced it by an empty filter, and the webhook got all changes.
+/// Regression test: if the present filter could not be read, `webhook set` replaced it by an empty filter, and the webhook got all changes.
 #[test]
 fn a_webhook_is_not_changed_if_its_filter_cannot_be_read() {
     let (address, requests) = hanging_node();
-    quorate(&["--endpoint", &address, "--timeout", "1s", "webhooks", "set", "mail", "http://localhost/mail"])
+    quorate(&["--endpoint", &address, "--timeout", "1s", "webhook", "set", "mail", "http://localhost/mail"])
         .check(6, &[]);
     let requests = requests.lock().expect("no panic holds it").clone();
     assert!(requests.iter().all(|line| line.starts_with("GET ")), "{requests:#?}");

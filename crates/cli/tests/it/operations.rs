@@ -37,14 +37,14 @@ fn settled(server: &Server, flags: &[&str], voters: usize) -> Vec<u64> {
     ids(&eventually(status, |run| run.code == 0 && run.json()["leader"].is_u64() && ids(run).len() == voters))
 }
 
-/// Waits until `quorate why` reports exactly these codes, and returns the texts. The disks of a busy host may be slow.
+/// Waits until `quorate doctor` reports exactly these codes, and returns the texts. The disks of a busy host may be slow.
 fn diagnosed(why: impl Fn(&[&str]) -> Run, codes: &[&str]) -> String {
     let findings = |run: &Run| -> Vec<Value> {
         let all = run.json()["findings"].as_array().cloned().expect("a list");
         all.into_iter().filter(|finding| finding["code"] != "slow_disk").collect()
     };
     let has_codes = |run: &Run| findings(run).iter().map(|finding| &finding["code"]).eq(codes);
-    let run = eventually(|| why(&["why", "-o", "json"]), has_codes);
+    let run = eventually(|| why(&["doctor", "-o", "json"]), has_codes);
     assert!(codes.is_empty() || run.code != 0, "{run:#?}");
     findings(&run).iter().map(|finding| finding["what"].to_string()).collect()
 }
@@ -141,7 +141,7 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
 }
 
 #[test]
-fn why_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
+fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
     let dir = tempfile::tempdir().expect("a directory");
     let peers = [30, 31, 32].map(address);
     let start = |id: usize, peers: &[String; 3]| {
@@ -164,7 +164,7 @@ fn why_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
 }
 
 #[test]
-fn why_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node() {
+fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);
     let first = Server::start(&["--data-dir", &at("1")]);
@@ -184,11 +184,11 @@ fn why_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node() {
     );
     let text = diagnosed(|why| first.run(why), &["no_leader", "rejected", "two_voters"]);
     assert!(text.contains("wrong cluster"), "{text}");
-    eventually(|| with(&stranger.api, &["why"]), |run| run.stdout.contains("belong to 2 different clusters"));
+    eventually(|| with(&stranger.api, &["doctor"]), |run| run.stdout.contains("belong to 2 different clusters"));
 }
 
 #[test]
-fn why_and_the_metrics_show_an_expiring_certificate_until_it_is_renewed() {
+fn doctor_and_the_metrics_show_an_expiring_certificate_until_it_is_renewed() {
     let dir = tempfile::tempdir().expect("a directory");
     let [own, client, _] = certificates(dir.path(), "3");
     let server = Server::start(&["--data-dir", &path(dir.path(), "data"), "--certs", &own]);

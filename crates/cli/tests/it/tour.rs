@@ -76,9 +76,9 @@ fn the_tour() {
     run(&["get", "lifecicle/job-1"]).check(5, &["err:did you mean"]);
     run(&["create", "lifecicle/job-1"]).check(5, &["err:did you mean"]);
     run(&["count", "lifecicle"]).check(5, &["err:did you mean"]);
-    run(&["machines"]).check(0, &["out:lifecycle"]);
-    run(&["machine", "lifecycle"]).check(0, &["out:start", "out:Running", "out:version 1"]);
-    run(&["machine", "lifecycle", "--version", "7"]).check(5, &[]);
+    run(&["machine", "list"]).check(0, &["out:lifecycle"]);
+    run(&["machine", "show", "lifecycle"]).check(0, &["out:start", "out:Running", "out:version 1"]);
+    run(&["machine", "show", "lifecycle", "--version", "7"]).check(5, &[]);
 
     dev.settle();
     let status = run(&["cluster", "status", "-o", "json"]);
@@ -180,9 +180,9 @@ fn texts_of_users_are_shown_and_not_acted_on() {
     let target = "evil/a\u{202e}b";
     let data = json!({ "text": evil }).to_string();
     let runs: [&[&str]; 11] = [
-        &["machines"],
-        &["machines", "-o", "json"],
-        &["machine", "evil", "-o", "jsonl"],
+        &["machine", "list"],
+        &["machine", "list", "-o", "json"],
+        &["machine", "show", "evil", "-o", "jsonl"],
         &["create", target],
         &["create", target],
         &["propose", target, "go", "--data", &data],
@@ -197,9 +197,9 @@ fn texts_of_users_are_shown_and_not_acted_on() {
         let hidden = |c: char| c != '\n' && (c.is_control() || c == '\u{202e}');
         assert!(!run.stdout.contains(hidden) && !run.stderr.contains(hidden), "{arguments:?} {run:?}");
     }
-    let machines = dev.run(&["machines", "-o", "json"]).json();
+    let machines = dev.run(&["machine", "list", "-o", "json"]).json();
     assert_eq!(machines["machines"][0]["description"], evil, "JSON stays the same document");
-    dev.run(&["machines", "--limit", "1"]).check(0, &["out:\\u{1b}]0;owned", "err:there are more"]);
+    dev.run(&["machine", "list", "--limit", "1"]).check(0, &["out:\\u{1b}]0;owned", "err:there are more"]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ scrape_configs:
       - targets: [\"10.0.0.1:7480\", \"10.0.0.2:7480\", \"10.0.0.3:7480\"]
 ```
 
-Grafana imports the dashboard from `deploy/dashboard.json`. `quorate why` names the problems of a cluster without Prometheus.
+Grafana imports the dashboard from `deploy/dashboard.json`. `quorate doctor` names the problems of a cluster without Prometheus.
 
 A test makes this page. After a change of a metric or an alert run `QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --test it metrics`.
 ";

@@ -8,11 +8,11 @@ use quorate_api::meaning::Exit;
 use quorate_client::{Client, ClientConfig, RetryPolicy};
 use quorate_machine::did_you_mean;
 
-use crate::error::Failure;
-use crate::options::Common;
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::Output;
 use crate::output::pages::PAGE_LEN;
-use crate::status::tell_reason;
+use crate::status::report_stalls;
 
 /// The time limit of a call, unless the user chose another one.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,23 +28,23 @@ pub(crate) struct Context {
 
 impl Context {
     /// Makes the client for these flags. It connects with the first call.
-    pub(crate) fn new(common: &Common) -> Result<Context, Failure> {
-        let client = watched_client(common, RetryPolicy::default(), common.timeout(TIMEOUT)?)?;
-        Ok(Context { client, output: Output::new(common.output) })
+    pub(crate) fn new(global: &GlobalArgs) -> Result<Context, CliError> {
+        let client = monitored_client(global, RetryPolicy::default(), global.timeout(TIMEOUT)?)?;
+        Ok(Context { client, output: Output::new(global.output) })
     }
 
     /// Adds a hint to the failure if the machine is unknown.
-    pub(crate) async fn explain(&self, failure: impl Into<Failure>, machine: &str) -> Failure {
+    pub(crate) async fn explain(&self, failure: impl Into<CliError>, machine: &str) -> CliError {
         let failure = failure.into();
         if failure.exit != Exit::NotFound {
             return failure;
         }
-        self.advise(failure, machine).await
+        self.with_machine_hint(failure, machine).await
     }
 
     /// Adds a hint for an unknown machine.
-    pub(crate) async fn advise(&self, failure: Failure, machine: &str) -> Failure {
-        match self.similar_machine(machine, &failure.what).await {
+    pub(crate) async fn with_machine_hint(&self, failure: CliError, machine: &str) -> CliError {
+        match self.suggest_machine(machine, &failure.message).await {
             Some(hint) => failure.hint(hint),
             None => failure,
         }
@@ -52,7 +52,7 @@ impl Context {
 
     /// Builds a hint for an unknown machine name. `None` if the machine exists or the cluster does not answer.
     /// `said` is the cluster's error message. The hint suggests a similar name only if `said` suggests none.
-    pub(crate) async fn similar_machine(&self, machine: &str, said: &str) -> Option<String> {
+    pub(crate) async fn suggest_machine(&self, machine: &str, said: &str) -> Option<String> {
         let known = self.client.within(HINT_TIMEOUT).machines(Some(PAGE_LEN), None).await.ok()?;
         let names = known.machines.iter().map(|known| known.machine.as_str());
         if names.clone().any(|name| name == machine) {
@@ -61,12 +61,14 @@ impl Context {
         match did_you_mean(machine, names) {
             Some(_) if said.contains(GUESS) => Some("`quorate machine list` lists all of them".to_owned()),
             Some(name) => Some(format!("did you mean `{name}`? `quorate machine list` lists all of them")),
-            None => Some("`quorate machine list` lists the machines, `quorate apply FILE` adds one".to_owned()),
+            None => {
+                Some("`quorate machine list` lists the machines, `quorate apply FILE` adds one".to_owned())
+            }
         }
     }
 
     /// A hint for an event or a state that this version of the machine does not have. Without `version`, the newest one is used.
-    pub(crate) async fn similar_word(
+    pub(crate) async fn suggest_name(
         &self,
         machine: &str,
         version: Option<u64>,
@@ -75,34 +77,34 @@ impl Context {
         said: &str,
     ) -> Option<String> {
         let definition = self.client.within(HINT_TIMEOUT).machine(machine, version).await.ok()?;
-        let words = Words::of(&definition);
+        let words = Vocabulary::of(&definition);
         let event_hint = event.and_then(|event| similar(event, &words.events, "event", said));
         event_hint.or_else(|| state.and_then(|state| similar(state, &words.states, "state", said)))
     }
 }
 
 /// Makes a client from the common flags, and starts a task that prints the reason when a call waits long for its answer.
-pub(crate) fn watched_client(
-    common: &Common,
+pub(crate) fn monitored_client(
+    global: &GlobalArgs,
     retry: RetryPolicy,
     timeout: Duration,
-) -> Result<Client, Failure> {
-    let config = ClientConfig { retry, call_timeout: Some(timeout), ..common.client()? };
+) -> Result<Client, CliError> {
+    let config = ClientConfig { retry, call_timeout: Some(timeout), ..global.client()? };
     let client = Client::new(config.clone())?;
-    tokio::spawn(tell_reason(client.clone(), config, timeout));
+    tokio::spawn(report_stalls(client.clone(), config, timeout));
     Ok(client)
 }
 
 /// The names of the states and events of a definition.
-pub(crate) struct Words {
+pub(crate) struct Vocabulary {
     pub(crate) states: Vec<String>,
     pub(crate) events: Vec<String>,
 }
 
-impl Words {
+impl Vocabulary {
     /// Collects the state and event names from the canonical JSON of a definition. Events are at `states.NAME.on.EVENT` and `on.EVENT`.
-    pub(crate) fn of(definition: &MachineDefinition) -> Words {
-        let mut words = Words { states: Vec::new(), events: Vec::new() };
+    pub(crate) fn of(definition: &MachineDefinition) -> Vocabulary {
+        let mut words = Vocabulary { states: Vec::new(), events: Vec::new() };
         let Some(states) = definition.definition.get("states").and_then(|states| states.as_object()) else {
             return words;
         };

@@ -12,61 +12,65 @@ use crate::output::stderr;
 
 /// The failure of a command.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct CliError {
     /// The exit code.
     pub(crate) exit: Exit,
     /// The error and its reason.
-    pub(crate) what: String,
+    pub(crate) message: String,
     /// Advice for the user.
     pub(crate) hint: Option<String>,
 }
 
-impl Failure {
+impl CliError {
     /// Creates a failure that has no hint for the user.
-    pub(crate) fn new(exit: Exit, what: impl Into<String>) -> Failure {
-        Failure { exit, what: what.into(), hint: None }
+    pub(crate) fn new(exit: Exit, message: impl Into<String>) -> CliError {
+        CliError { exit, message: message.into(), hint: None }
     }
 
     /// An invalid command line.
-    pub(crate) fn usage(what: impl Into<String>) -> Failure {
-        Failure::new(Exit::Usage, what)
+    pub(crate) fn usage(message: impl Into<String>) -> CliError {
+        CliError::new(Exit::Usage, message)
     }
 
     /// Adds a hint to this failure. The hint tells the user what to do next.
     #[must_use]
-    pub(crate) fn hint(self, hint: impl Into<String>) -> Failure {
-        Failure { hint: Some(hint.into()), ..self }
+    pub(crate) fn hint(self, hint: impl Into<String>) -> CliError {
+        CliError { hint: Some(hint.into()), ..self }
     }
 
     /// Marks a failure that occurred after the cluster had applied the command, for example while printing the answer.
     #[must_use]
-    pub(crate) fn after_the_answer(self) -> Failure {
-        Failure { exit: Exit::Applied, what: format!("the command was applied, but {}", self.what), ..self }
+    pub(crate) fn after_applied(self) -> CliError {
+        CliError {
+            exit: Exit::Applied,
+            message: format!("the command was applied, but {}", self.message),
+            ..self
+        }
     }
 
     /// The failure of a write. If the write was not accepted, the message says that nothing was changed.
-    pub(crate) fn of_write(error: ClientError) -> Failure {
-        let failure = Failure::from(error);
+    pub(crate) fn from_write(error: ClientError) -> CliError {
+        let failure = CliError::from(error);
         // Do not append "Nothing was changed" to an error message that already says so.
-        if failure.exit != Exit::Unavailable || failure.what.contains("nothing was changed") {
+        if failure.exit != Exit::Unavailable || failure.message.contains("nothing was changed") {
             return failure;
         }
-        Failure { what: format!("{}. Nothing was changed", failure.what), ..failure }
+        CliError { message: format!("{}. Nothing was changed", failure.message), ..failure }
     }
 
     /// Builds the failure for an I/O error on `path`. `doing` is the verb for the message, such as "read".
-    pub(crate) fn file(path: &Path, doing: &str, error: &std::io::Error) -> Failure {
-        Failure::new(Exit::Error, format!("cannot {doing} {}: {error}", path.display()))
+    pub(crate) fn file(path: &Path, doing: &str, error: &std::io::Error) -> CliError {
+        CliError::new(Exit::Error, format!("cannot {doing} {}: {error}", path.display()))
     }
 
     /// Writes the failure to stderr.
-    pub(crate) fn tell(&self) {
-        stderr::error(&self.what, self.hint.as_deref());
+    pub(crate) fn report(&self) {
+        stderr::error(&self.message, self.hint.as_deref());
     }
 }
 
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Failure {
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> CliError {
         let exit = match &error {
             ClientError::Invalid(_) => Exit::Usage,
             ClientError::NotAccepted { .. } => Exit::Unavailable,
@@ -79,11 +83,11 @@ impl From<ClientError> for Failure {
             },
         };
         // The answer of a server stays on one line, so that it cannot imitate a message of this program.
-        let mut what = plain(&error.to_string()).into_owned();
+        let mut message = plain(&error.to_string()).into_owned();
         if let ClientError::Refused { problem, .. } = &error {
-            what.push_str(&errors(problem));
+            message.push_str(&errors(problem));
         }
-        Failure { exit, what, hint: error.hint().as_deref().map(for_command_line) }
+        CliError { exit, message, hint: error.hint().as_deref().map(for_command_line) }
     }
 }
 
@@ -92,15 +96,15 @@ fn errors(problem: &Problem) -> String {
     problem.errors.iter().map(|error| format!("\n\n{}", error.rendered.trim_end())).collect()
 }
 
-impl From<TlsError> for Failure {
-    fn from(error: TlsError) -> Failure {
-        Failure::new(Exit::Error, error.to_string())
+impl From<TlsError> for CliError {
+    fn from(error: TlsError) -> CliError {
+        CliError::new(Exit::Error, error.to_string())
     }
 }
 
-impl From<ConfigError> for Failure {
-    fn from(error: ConfigError) -> Failure {
-        Failure::usage(error.to_string()).hint("write --endpoint HOST:PORT, several separated by commas")
+impl From<ConfigError> for CliError {
+    fn from(error: ConfigError) -> CliError {
+        CliError::usage(error.to_string()).hint("write --endpoint HOST:PORT, several separated by commas")
     }
 }
 
@@ -110,7 +114,7 @@ mod tests {
     use quorate_api::problem::{Problem, ProblemCode, WasApplied};
     use quorate_client::{ClientError, FailureKind};
 
-    use super::Failure;
+    use super::CliError;
 
     /// A script must not repeat a command that may have been applied, so the exit code must show the commit status of each error.
     #[test]
@@ -137,7 +141,7 @@ mod tests {
         }
         for (error, exit) in errors {
             let applied = error.applied();
-            let failure = Failure::from(error.clone());
+            let failure = CliError::from(error.clone());
             assert_eq!(failure.exit, exit, "{error:?}");
             assert_eq!(failure.exit == Exit::Unknown, applied == WasApplied::Unknown, "{error:?}");
             assert_eq!(failure.exit == Exit::Applied, applied == WasApplied::Yes, "{error:?}");
@@ -152,7 +156,7 @@ mod tests {
             let failure =
                 quorate_client::Failure { endpoint: "n:1".into(), kind: FailureKind::Problem(503, problem) };
             let error = ClientError::NotAccepted { attempts: 1, failures: vec![failure] };
-            let told = Failure::of_write(error).what.to_lowercase();
+            let told = CliError::from_write(error).message.to_lowercase();
             assert_eq!(told.matches("nothing was changed").count(), 1, "{told}");
         }
     }

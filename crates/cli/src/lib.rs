@@ -22,22 +22,22 @@ use std::process::ExitCode;
 use clap::FromArgMatches;
 use quorate_api::meaning::Exit;
 
-use crate::commands::{Arguments, command_line};
-use crate::error::Failure;
+use crate::commands::{Cli, command_line};
+use crate::error::CliError;
 use crate::output::stderr::note;
 
 /// Parses the command line, runs the command, and returns its exit code.
-pub fn run_program() -> ExitCode {
-    let parsed = command_line().try_get_matches().and_then(|found| Arguments::from_arg_matches(&found));
-    let Arguments { common, command } = match parsed {
-        Ok(arguments) => arguments,
+pub fn run() -> ExitCode {
+    let parsed = command_line().try_get_matches().and_then(|found| Cli::from_arg_matches(&found));
+    let Cli { global, command } = match parsed {
+        Ok(args) => args,
         Err(error) if error.use_stderr() => {
             // Do not let `clap` print the error: the message quotes the user's arguments, which may contain terminal escape sequences. The code below
             // escapes them before it prints the message.
             let text =
                 error.render().to_string().replace("invalid digit found in string", "write a whole number");
             match text.trim_end().strip_prefix("error: ") {
-                Some(what) => Failure::usage(what).tell(),
+                Some(what) => CliError::usage(what).report(),
                 None => note(text.trim_end()),
             }
             return ExitCode::from(Exit::Usage.code());
@@ -48,13 +48,13 @@ pub fn run_program() -> ExitCode {
     let ran = match runtime {
         Ok(runtime) => {
             // Box the future, so that its code is not compiled again for each tokio scheduler. This makes a clean build 15 s faster.
-            let run: Pin<Box<dyn Future<Output = _>>> = Box::pin(commands::run(&common, command));
+            let run: Pin<Box<dyn Future<Output = _>>> = Box::pin(commands::run(&global, command));
             runtime.block_on(run)
         }
-        Err(error) => Err(Failure::new(Exit::Error, format!("cannot start threads: {error}"))),
+        Err(error) => Err(CliError::new(Exit::Error, format!("cannot start threads: {error}"))),
     };
     let exit = ran.unwrap_or_else(|failure| {
-        failure.tell();
+        failure.report();
         failure.exit
     });
     ExitCode::from(exit.code())

@@ -8,12 +8,12 @@ use quorate_api::strict::{check_json, json_fault};
 use quorate_client::{ClientConfig, ClientTls, Endpoint, Token};
 use serde_json::{Map, Value};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::OutputFormat;
 
 /// Flags that every command takes. Their environment variables are read without `clap`, which would show the flags as required in usage lines.
 #[derive(Args, Debug)]
-pub(crate) struct Common {
+pub(crate) struct GlobalArgs {
     /// Addresses of nodes, separated by commas; every node can answer every command [env: QUORATE_ENDPOINTS] [default: 127.0.0.1:7480]
     #[arg(long, global = true, value_name = "URL,...", help_heading = "Common options")]
     endpoint: Option<String>,
@@ -29,7 +29,7 @@ pub(crate) struct Common {
     pub(crate) output: OutputFormat,
 }
 
-impl Common {
+impl GlobalArgs {
     /// The addresses of nodes, separated by commas.
     pub(crate) fn endpoints(&self) -> String {
         let named = self.endpoint.clone().or_else(|| std::env::var("QUORATE_ENDPOINTS").ok());
@@ -44,18 +44,18 @@ impl Common {
     }
 
     /// Builds the client settings (node addresses, certificates and token) from the command-line flags and the environment.
-    pub(crate) fn client(&self) -> Result<ClientConfig, Failure> {
+    pub(crate) fn client(&self) -> Result<ClientConfig, CliError> {
         let tls = self.certs().as_deref().map(ClientTls::open).transpose()?;
-        let token = Token::from_environment().map_err(Failure::usage)?;
+        let token = Token::from_environment().map_err(CliError::usage)?;
         Ok(ClientConfig { tls, token, ..ClientConfig::new(Endpoint::parse_list(&self.endpoints())?) })
     }
 
     /// The time limit that the user chose, or else `default`.
-    pub(crate) fn timeout(&self, default: Duration) -> Result<Duration, Failure> {
+    pub(crate) fn timeout(&self, default: Duration) -> Result<Duration, CliError> {
         match (self.timeout, std::env::var("QUORATE_TIMEOUT")) {
             (Some(timeout), _) => Ok(timeout),
             (None, Ok(text)) => duration(&text)
-                .map_err(|why| Failure::usage(format!("invalid QUORATE_TIMEOUT `{text}`: {why}"))),
+                .map_err(|why| CliError::usage(format!("invalid QUORATE_TIMEOUT `{text}`: {why}"))),
             (None, Err(_)) => Ok(default),
         }
     }
@@ -72,11 +72,11 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses the value of a command-line flag as a JSON object.
-pub(crate) fn json_object(flag: &str, text: &str) -> Result<Map<String, Value>, Failure> {
+pub(crate) fn json_object(flag: &str, text: &str) -> Result<Map<String, Value>, CliError> {
     let object = serde_json::from_str(text).map_err(|error| {
-        Failure::usage(format!("{flag} is not a JSON object: {}", json_fault(&error)))
+        CliError::usage(format!("{flag} is not a JSON object: {}", json_fault(&error)))
             .hint(format!(r#"write it as in {flag} '{{"owner":"ann"}}'"#))
     })?;
-    check_json(text).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
+    check_json(text).map_err(|error| CliError::usage(format!("{flag}: {error}")))?;
     Ok(object)
 }

@@ -3,7 +3,7 @@
 use quorate_api::meaning::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::note;
 
 /// The action that a Unix signal requests.
@@ -27,10 +27,10 @@ pub(crate) struct Signals {
 
 impl Signals {
     /// Installs handlers for SIGINT, SIGTERM, SIGHUP and SIGUSR1. Without a handler, each of these signals would end the process.
-    pub(crate) fn new() -> Result<Signals, Failure> {
+    pub(crate) fn new() -> Result<Signals, CliError> {
         let listen = |kind| {
             signal(kind)
-                .map_err(|error| Failure::new(Exit::Error, format!("cannot listen for signals: {error}")))
+                .map_err(|error| CliError::new(Exit::Error, format!("cannot listen for signals: {error}")))
         };
         Ok(Signals {
             interrupt: listen(SignalKind::interrupt())?,
@@ -62,7 +62,7 @@ impl Signals {
 }
 
 /// Ends the process after a second signal. Acknowledged writes are on the disks already.
-pub(crate) fn stop_at_once() -> ! {
+pub(crate) fn exit_now() -> ! {
     note("stopped at once by the second signal");
     std::process::exit(i32::from(Exit::Error.code()))
 }

@@ -11,51 +11,51 @@ use tokio::task::JoinSet;
 use crate::output::stderr::note;
 
 /// After this time without an answer, the program asks the nodes for their status to explain the delay.
-const MAX_SILENCE: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// The timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The interval between two checks of whether the client is waiting for an answer.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of endpoints that are asked.
-const MAX_ASKED: usize = 16;
+const MAX_ENDPOINTS: usize = 16;
 
 /// Tells the user why a command is waiting. If `client` gets no answer for a second, this task asks the endpoints for the cluster status and prints
 /// the cause of the delay to stderr. It prints at most one message for each wait.
-pub(crate) async fn tell_reason(client: Client, config: ClientConfig, timeout: Duration) {
-    let waits = || client.waiting().is_some_and(|time| time >= MAX_SILENCE);
+pub(crate) async fn report_stalls(client: Client, config: ClientConfig, timeout: Duration) {
+    let waits = || client.waiting().is_some_and(|time| time >= STALL_THRESHOLD);
     let timeout = humantime::format_duration(timeout);
     loop {
         while !waits() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let answers = ask_all(&config, STATUS_TIMEOUT).await;
-        if answers.iter().all(has_no_listener) {
+        let responses = fetch_statuses(&config, STATUS_TIMEOUT).await;
+        if responses.iter().all(has_no_listener) {
             // All endpoints refuse connections, so most commands will soon fail and report that. Delay the "waiting" message, so that the user is not
             // told twice.
-            tokio::time::sleep(MAX_SILENCE).await;
+            tokio::time::sleep(STALL_THRESHOLD).await;
         }
         // Check again: the waiting command may have got its answer while this task asked the nodes for their status.
         if waits() {
-            let reason = reason(&answers);
+            let reason = reason(&responses);
             note(&format!("waiting: {reason} (the command gives up after {timeout}, see --timeout)"));
         }
         while waits() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn has_no_listener(answer: &StatusAnswer) -> bool {
+fn has_no_listener(answer: &StatusResult) -> bool {
     let Err(ClientError::NotAccepted { failures, .. }) = answer else { return false };
     failures.iter().all(|failure| failure.kind == FailureKind::NoListener)
 }
 
 /// The answer of one endpoint to a request for the cluster status.
-pub(crate) type StatusAnswer = Result<ClusterStatus, ClientError>;
+pub(crate) type StatusResult = Result<ClusterStatus, ClientError>;
 
-/// The cluster statuses of the successful `answers`.
-pub(crate) fn statuses(answers: &[StatusAnswer]) -> Vec<ClusterStatus> {
-    answers.iter().filter_map(|answer| answer.as_ref().ok().cloned()).collect()
+/// The cluster statuses of the successful `responses`.
+pub(crate) fn statuses(responses: &[StatusResult]) -> Vec<ClusterStatus> {
+    responses.iter().filter_map(|answer| answer.as_ref().ok().cloned()).collect()
 }
 
 /// The time to add to a short timeout if endpoints need a DNS lookup. The system resolver takes 5 s to give up on a name server.
@@ -67,17 +67,17 @@ pub(crate) fn lookup_time(config: &ClientConfig) -> Duration {
 }
 
 /// Asks all endpoints for the status of the cluster, at the same time and each once.
-pub(crate) async fn ask_all(config: &ClientConfig, timeout: Duration) -> Vec<StatusAnswer> {
+pub(crate) async fn fetch_statuses(config: &ClientConfig, timeout: Duration) -> Vec<StatusResult> {
     let mut asked = JoinSet::new();
-    for endpoint in config.endpoints.iter().take(MAX_ASKED) {
-        let Ok(client) = client_of(config, endpoint.clone(), timeout) else { continue };
+    for endpoint in config.endpoints.iter().take(MAX_ENDPOINTS) {
+        let Ok(client) = node_client(config, endpoint.clone(), timeout) else { continue };
         asked.spawn(async move { client.cluster().await });
     }
     asked.join_all().await
 }
 
 /// A client of one node, with the certificates and the token of `config`. It sends each call once.
-pub(crate) fn client_of(
+pub(crate) fn node_client(
     config: &ClientConfig,
     endpoint: Endpoint,
     timeout: Duration,
@@ -88,9 +88,9 @@ pub(crate) fn client_of(
 }
 
 /// The most probable reasons for the missing answer.
-fn reason(answers: &[StatusAnswer]) -> String {
-    let statuses = statuses(answers);
-    let Some(best) = best(&statuses) else { return no_answer(answers) };
+fn reason(responses: &[StatusResult]) -> String {
+    let statuses = statuses(responses);
+    let Some(best) = best(&statuses) else { return no_response(responses) };
     let leader = best.leader.filter(|_| best.lost_leader().is_none());
     let leader = leader.map(|leader| format!("node {leader} leads and has not answered yet"));
     let problems = findings(&statuses).into_iter().map(|finding| finding.what);
@@ -98,8 +98,8 @@ fn reason(answers: &[StatusAnswer]) -> String {
 }
 
 /// Why no endpoint has answered.
-pub(crate) fn no_answer(answers: &[StatusAnswer]) -> String {
-    let failures = answers.iter().filter_map(|answer| Some(answer.as_ref().err()?.to_string()));
+pub(crate) fn no_response(responses: &[StatusResult]) -> String {
+    let failures = responses.iter().filter_map(|answer| Some(answer.as_ref().err()?.to_string()));
     let mut failures = failures.collect::<Vec<_>>();
     failures.sort();
     format!("no node answers: {}", failures.join("; "))

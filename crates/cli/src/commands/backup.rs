@@ -18,10 +18,10 @@ use serde::Serialize;
 
 use crate::commands::node::recover::show_cluster;
 use crate::context::Context;
-use crate::error::Failure;
-use crate::options::Common;
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::stderr::{note, set_bar};
-use crate::output::{Output, entry, moment, number};
+use crate::output::{Output, entry, number, timestamp};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum BackupCommand {
@@ -54,12 +54,12 @@ pub(crate) enum BackupCommand {
 
 pub(crate) async fn run(
     output: &mut Output,
-    common: &Common,
+    global: &GlobalArgs,
     command: BackupCommand,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CliError> {
     match command {
         BackupCommand::Create { file, overwrite } => {
-            create(&mut Context::new(common)?, common, file, overwrite).await
+            create(&mut Context::new(global)?, global, file, overwrite).await
         }
         BackupCommand::Verify { file } => verify(output, &file),
         BackupCommand::Restore { file, data_dir, id } => restore(output, &file, &data_dir, id),
@@ -68,7 +68,7 @@ pub(crate) async fn run(
 
 /// The summary of a backup file that `backup create` and `backup verify` print.
 #[derive(Serialize)]
-struct Contents {
+struct BackupSummary {
     file: String,
     bytes: u64,
     cluster: String,
@@ -84,14 +84,14 @@ struct Contents {
 /// Runs `backup create`. It downloads into `FILE.part`, verifies that file, and only then renames it.
 async fn create(
     context: &mut Context,
-    common: &Common,
+    global: &GlobalArgs,
     file: Option<PathBuf>,
     overwrite: bool,
-) -> Result<Exit, Failure> {
-    let patience = common.timeout(PATIENCE)?;
+) -> Result<Exit, CliError> {
+    let timeout = global.timeout(DEFAULT_TIMEOUT)?;
     let path = file.unwrap_or_else(default_name);
     let check_name = || match path.exists() && !overwrite {
-        true => Err(Failure::new(Exit::Error, format!("{} exists already", path.display()))
+        true => Err(CliError::new(Exit::Error, format!("{} exists already", path.display()))
             .hint("name another file, or replace this one with --overwrite")),
         false => Ok(()),
     };
@@ -100,35 +100,35 @@ async fn create(
     partial.push(".part");
     let partial = PathBuf::from(partial);
     let locked = lock(&partial)?;
-    let downloaded = download(context, &locked, &partial, patience).await;
+    let downloaded = download(context, &locked, &partial, timeout).await;
     let saved = downloaded.and_then(|()| {
         // Accept every feature level: the backup is valid even if the cluster is newer than this program.
-        let contents = read(&partial, Level::MAX)?;
+        let summary = read(&partial, Level::MAX)?;
         check_name()?;
-        std::fs::rename(&partial, &path).map_err(|error| Failure::file(&path, "write", &error))?;
-        Ok(contents)
+        std::fs::rename(&partial, &path).map_err(|error| CliError::file(&path, "write", &error))?;
+        Ok(summary)
     });
-    let mut contents = saved.inspect_err(|_| {
+    let mut summary = saved.inspect_err(|_| {
         // If the partial file cannot be removed, the next `backup create` with the same file name overwrites it.
         let _ = std::fs::remove_file(&partial);
     })?;
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|error| Failure::file(directory, "sync", &error))?;
-    contents.file = path.display().to_string();
-    show(&mut context.output, &contents)
+    synced.map_err(|error| CliError::file(directory, "sync", &error))?;
+    summary.file = path.display().to_string();
+    show(&mut context.output, &summary)
 }
 
 /// Runs `backup verify`: checks the whole backup file and prints its summary.
-fn verify(output: &mut Output, path: &Path) -> Result<Exit, Failure> {
+fn verify(output: &mut Output, path: &Path) -> Result<Exit, CliError> {
     show(output, &read(path, Level::supported_with(MAX_FEATURE_LEVEL))?)
 }
 
 /// Runs `backup restore`: creates the data directory of a new cluster from a backup file.
-fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -> Result<Exit, Failure> {
+fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -> Result<Exit, CliError> {
     let checked = |id| {
-        quorate::NodeId::checked(id).ok_or_else(|| Failure::usage(format!("--id {id}: invalid node id")))
+        quorate::NodeId::checked(id).ok_or_else(|| CliError::usage(format!("--id {id}: invalid node id")))
     };
     let restored =
         quorate::recovery::restore(path, data_dir, id.map(checked).transpose()?, MAX_FEATURE_LEVEL);
@@ -137,7 +137,7 @@ fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -
         error @ (RecoveryError::Refused(_)
         | RecoveryError::Taken { .. }
         | RecoveryError::Data { .. }
-        | RecoveryError::System { .. }) => Failure::new(Exit::Error, error.to_string()),
+        | RecoveryError::System { .. }) => CliError::new(Exit::Error, error.to_string()),
     })?;
     show_cluster(
         output,
@@ -148,7 +148,7 @@ fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -
 }
 
 /// Opens and locks the `.part` file of a download, so that no other process writes it at the same time.
-fn lock(path: &Path) -> Result<File, Failure> {
+fn lock(path: &Path) -> Result<File, CliError> {
     let identity = |file: Metadata| Some((file.dev(), file.ino()));
     let open = || {
         let mut options = File::options();
@@ -163,9 +163,9 @@ fn lock(path: &Path) -> Result<File, Failure> {
     };
     open().map_err(|error: io::Error| {
         if error.kind() != io::ErrorKind::WouldBlock {
-            return Failure::file(path, "write", &error);
+            return CliError::file(path, "write", &error);
         }
-        Failure::new(Exit::Error, format!("another call of this program writes {}", path.display()))
+        CliError::new(Exit::Error, format!("another call of this program writes {}", path.display()))
             .hint("wait until it has ended, or name another file")
     })
 }
@@ -175,13 +175,13 @@ async fn download(
     context: &Context,
     mut file: &File,
     path: &Path,
-    patience: Duration,
-) -> Result<(), Failure> {
-    let failed = |error| Failure::file(path, "write", &error);
-    let mut opening = std::pin::pin!(context.client.backup(patience));
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let failed = |error| CliError::file(path, "write", &error);
+    let mut opening = std::pin::pin!(context.client.backup(timeout));
     let mut backup = tokio::select! {
         opened = &mut opening => opened?,
-        () = tokio::time::sleep(LINE_EVERY) => {
+        () = tokio::time::sleep(REPORT_INTERVAL) => {
             note("no data received yet: if the cluster is available, a node is first writing a snapshot to its disk");
             opening.await?
         }
@@ -195,20 +195,20 @@ async fn download(
 }
 
 /// Reads and checks a whole backup.
-fn read(path: &Path, max_level: Level) -> Result<Contents, Failure> {
+fn read(path: &Path, max_level: Level) -> Result<BackupSummary, CliError> {
     let open = || {
         let (disk, name) = RealDisk::directory_of(path)?;
         SnapshotFile::open_backup(&disk, &name, max_level)
     };
     let file = open().map_err(|error| unusable(&error))?;
     let (meta, cluster, bytes) = (file.meta().clone(), file.cluster(), file.name().bytes);
-    let mut end = End { last: Vec::new(), progress: Progress::new("checking", Some(bytes)) };
+    let mut end = TailBuffer { last: Vec::new(), progress: Progress::new("checking", Some(bytes)) };
     io::copy(&mut file.into_reader(), &mut end).map_err(|error| match error.downcast::<LogError>() {
         Ok(damage) => unusable(&damage),
-        Err(error) => Failure::file(path, "read", &error),
+        Err(error) => CliError::file(path, "read", &error),
     })?;
     let totals = snapshot_totals(&end.last);
-    Ok(Contents {
+    Ok(BackupSummary {
         file: path.display().to_string(),
         bytes,
         cluster: cluster.to_string(),
@@ -222,8 +222,8 @@ fn read(path: &Path, max_level: Level) -> Result<Contents, Failure> {
     })
 }
 
-fn unusable(error: &LogError) -> Failure {
-    let failure = Failure::new(Exit::Error, error.to_string());
+fn unusable(error: &LogError) -> CliError {
+    let failure = CliError::new(Exit::Error, error.to_string());
     if matches!(error, LogError::NewerFormat { .. } | LogError::LevelTooNew(_)) {
         return failure.hint("the backup is too new for this program: use the version that made it");
     }
@@ -233,12 +233,12 @@ fn unusable(error: &LogError) -> Failure {
     failure
 }
 
-fn show(output: &mut Output, contents: &Contents) -> Result<Exit, Failure> {
+fn show(output: &mut Output, summary: &BackupSummary) -> Result<Exit, CliError> {
     if !output.is_table() {
-        output.value(contents)?;
+        output.value(summary)?;
         return Ok(Exit::Ok);
     }
-    let Contents { file, bytes, cluster, members, term, index, time_ms, feature_level, .. } = contents;
+    let BackupSummary { file, bytes, cluster, members, term, index, time_ms, feature_level, .. } = summary;
     let members = members.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
     let total = |total: Option<u64>| total.map_or("unknown".to_owned(), number);
     let rows = [
@@ -247,25 +247,25 @@ fn show(output: &mut Output, contents: &Contents) -> Result<Exit, Failure> {
         ("cluster", cluster.clone()),
         ("voters", members),
         ("last entry", entry(*term, *index)),
-        ("time", moment(*time_ms)),
+        ("time", timestamp(*time_ms)),
         ("feature level", feature_level.to_string()),
-        ("definitions", total(contents.definitions)),
-        ("instances", total(contents.instances)),
+        ("definitions", total(summary.definitions)),
+        ("instances", total(summary.instances)),
     ];
     output.table(&["FIELD", "VALUE"], rows.map(|(field, value)| vec![field.to_owned(), value]).into())?;
     Ok(Exit::Ok)
 }
 
 /// A writer that keeps only the last bytes of a snapshot. These bytes say how many definitions and instances the snapshot contains.
-struct End {
+struct TailBuffer {
     last: Vec<u8>,
     progress: Progress,
 }
 
-impl Write for End {
+impl Write for TailBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.last.extend_from_slice(&bytes[bytes.len().saturating_sub(END_BYTES)..]);
-        self.last.drain(..self.last.len().saturating_sub(END_BYTES));
+        self.last.extend_from_slice(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
+        self.last.drain(..self.last.len().saturating_sub(TAIL_BYTES));
         self.progress.add(bytes.len());
         Ok(bytes.len())
     }
@@ -303,7 +303,7 @@ impl Progress {
         self.bytes += bytes as u64;
         if let Some(bar) = &self.bar {
             bar.set_position(self.bytes);
-        } else if self.told.elapsed() >= LINE_EVERY {
+        } else if self.told.elapsed() >= REPORT_INTERVAL {
             self.told = Instant::now();
             let total = self.total.map_or(String::new(), |total| format!(" of {}", number(total)));
             note(&format!("{}: {}{total} bytes", self.doing, number(self.bytes)));
@@ -327,9 +327,9 @@ fn default_name() -> PathBuf {
 }
 
 /// The default idle timeout of a download. It is long, because a node may write a snapshot of many GiB before it sends the first byte.
-const PATIENCE: Duration = Duration::from_secs(600);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The interval between two lines about the progress.
-const LINE_EVERY: Duration = Duration::from_secs(5);
-/// The number of bytes that the writer `End` buffers from the end of a downloaded snapshot. They must include the snapshot's last record, which has
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of bytes that the writer `TailBuffer` buffers from the end of a downloaded snapshot. They must include the snapshot's last record, which has
 /// the numbers of definitions and instances.
-const END_BYTES: usize = 64;
+const TAIL_BYTES: usize = 64;

@@ -5,9 +5,9 @@ use quorate_api::diagnosis::findings;
 use quorate_api::meaning::Exit;
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::{note, warn};
-use crate::output::{OutputFormat, counted, number};
+use crate::output::{OutputFormat, number, pluralize};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -45,7 +45,7 @@ pub(crate) enum ClusterCommand {
     },
 }
 
-pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Result<Exit, CliError> {
     match command {
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
@@ -61,7 +61,7 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
 }
 
 /// `cluster status`. If some nodes do not answer, there is a warning. The command fails only if no node answers.
-async fn status(context: &mut Context) -> Result<Exit, Failure> {
+async fn status(context: &mut Context) -> Result<Exit, CliError> {
     let status = context.client.cluster().await?;
     match context.output.format {
         OutputFormat::Json => context.output.value(&status)?,
@@ -85,8 +85,8 @@ async fn status(context: &mut Context) -> Result<Exit, Failure> {
 }
 
 /// Runs `cluster add`: adds a node, and prints its id and the command that starts it.
-async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, Failure> {
-    let added = context.client.add_member(add).await.map_err(Failure::of_write)?;
+async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
+    let added = context.client.add_member(add).await.map_err(CliError::from_write)?;
     // Warn the user that the new node must support the cluster's feature level: this command does not contact the new node. If the request for the
     // cluster status fails, skip the warning, because the node has already been added.
     let levels = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
@@ -113,18 +113,18 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, Failure> {
 }
 
 /// Runs `cluster promote`: the learner becomes a voter when it has caught up.
-async fn promote(context: &mut Context, node: u64) -> Result<Exit, Failure> {
-    let changed = context.client.promote_member(node).await.map_err(Failure::of_write)?;
+async fn promote(context: &mut Context, node: u64) -> Result<Exit, CliError> {
+    let changed = context.client.promote_member(node).await.map_err(CliError::from_write)?;
     tell(context, &changed, "is a voter, or becomes a voter when it has caught up")
 }
 
 /// Runs `cluster remove`: removes a node from the membership. Afterwards the node can be stopped.
-async fn remove(context: &mut Context, node: u64) -> Result<Exit, Failure> {
-    let changed = context.client.remove_member(node).await.map_err(Failure::of_write)?;
+async fn remove(context: &mut Context, node: u64) -> Result<Exit, CliError> {
+    let changed = context.client.remove_member(node).await.map_err(CliError::from_write)?;
     tell(context, &changed, "is removed: stop it, and delete its data")
 }
 
-fn tell(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Exit, Failure> {
+fn tell(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Exit, CliError> {
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(changed)?,
         OutputFormat::Table => context.output.line(&format!("n{} {what}", changed.id))?,
@@ -133,8 +133,8 @@ fn tell(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Ex
 }
 
 /// `cluster transfer`. It fails if another node than the chosen one became the leader.
-async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, Failure> {
-    let now = context.client.transfer(node).await.map_err(Failure::of_write)?;
+async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, CliError> {
+    let now = context.client.transfer(node).await.map_err(CliError::from_write)?;
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&now)?,
         OutputFormat::Table => {
@@ -149,7 +149,7 @@ async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-fn table(context: &mut Context, status: &ClusterStatus) -> Result<(), Failure> {
+fn table(context: &mut Context, status: &ClusterStatus) -> Result<(), CliError> {
     let head = [
         "NODE",
         "ROLE",
@@ -198,7 +198,7 @@ pub(crate) fn role(member: &Member) -> String {
         (0, false) => {}
         (0, true) => role.push_str(" (state lost, repairing)"),
         (entries, _) => {
-            role.push_str(&format!(" (damaged: {}, repairing)", counted(entries, "entry", "entries")))
+            role.push_str(&format!(" (damaged: {}, repairing)", pluralize(entries, "entry", "entries")))
         }
     }
     role

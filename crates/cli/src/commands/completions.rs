@@ -6,7 +6,7 @@ use clap_complete::Shell;
 use quorate_api::meaning::Exit;
 
 use crate::commands::command_line;
-use crate::error::Failure;
+use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct CompletionsArgs {
@@ -14,12 +14,12 @@ pub(crate) struct CompletionsArgs {
     shell: Shell,
 }
 
-pub(crate) fn run(args: &CompletionsArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &CompletionsArgs) -> Result<Exit, CliError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command_line(), "quorate", &mut script);
     match std::io::stdout().write_all(&script) {
         Ok(()) => Ok(Exit::Ok),
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(Exit::Ok),
-        Err(error) => Err(Failure::new(Exit::Error, format!("cannot write to stdout: {error}"))),
+        Err(error) => Err(CliError::new(Exit::Error, format!("cannot write to stdout: {error}"))),
     }
 }

@@ -16,12 +16,12 @@ use tokio::task::JoinSet;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
-use crate::commands::doctor::{Diagnosis, TIMEOUT, ask_cluster};
-use crate::error::Failure;
-use crate::options::Common;
+use crate::commands::doctor::{Diagnosis, TIMEOUT, fetch_cluster_statuses};
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::Output;
 use crate::output::stderr::warn;
-use crate::status::{client_of, lookup_time};
+use crate::status::{lookup_time, node_client};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum DebugCommand {
@@ -35,7 +35,7 @@ pub(crate) enum DebugCommand {
 
 /// The content of the diagnostic archive that `quorate debug zip` writes.
 #[derive(Default)]
-struct Collected {
+struct Archive {
     /// The text of each file, by its name.
     files: BTreeMap<String, String>,
     /// The nodes and files that could not be collected for the archive, each with the reason.
@@ -44,7 +44,7 @@ struct Collected {
 
 /// The JSON output of `debug zip`.
 #[derive(Serialize)]
-struct Written<'a> {
+struct ArchiveJson<'a> {
     file: &'a Path,
     files: Vec<&'a String>,
     missing: &'a [String],
@@ -52,81 +52,81 @@ struct Written<'a> {
 
 pub(crate) async fn run(
     output: &mut Output,
-    common: &Common,
+    global: &GlobalArgs,
     command: DebugCommand,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CliError> {
     let DebugCommand::Zip { file } = command;
-    let config = common.client()?;
-    let timeout = common.timeout(TIMEOUT + lookup_time(&config))?;
-    let answers = ask_cluster(&config, timeout).await;
-    let diagnosis = Diagnosis::new(&answers);
+    let config = global.client()?;
+    let timeout = global.timeout(TIMEOUT + lookup_time(&config))?;
+    let responses = fetch_cluster_statuses(&config, timeout).await;
+    let diagnosis = Diagnosis::new(&responses);
     if diagnosis.status.is_none() {
         let none = diagnosis.findings.into_iter().next().expect("without an answer there is one finding");
-        return Err(Failure::new(Exit::Unavailable, none.what).hint(none.action));
+        return Err(CliError::new(Exit::Unavailable, none.what).hint(none.action));
     }
-    let mut collected = Collected::default();
-    collected.add("diagnosis.json", Ok(json(&diagnosis)));
+    let mut archive = Archive::default();
+    archive.add("diagnosis.json", Ok(json(&diagnosis)));
 
     // Merge the member lists from all nodes that answered, because the list of a partitioned node may be incomplete.
-    let statuses = answers.iter().filter_map(|answer| answer.as_ref().ok());
+    let statuses = responses.iter().filter_map(|answer| answer.as_ref().ok());
     let members = statuses.flat_map(|status| &status.members).map(|member| (member.id, member.api.clone()));
     let members = members.collect::<BTreeMap<_, _>>();
     let mut asked = JoinSet::new();
     for (id, api) in &members {
-        let client = api.as_deref().map(|api| client_of(&config, Endpoint::parse(api)?, timeout));
+        let client = api.as_deref().map(|api| node_client(&config, Endpoint::parse(api)?, timeout));
         match client {
             Some(Ok(client)) => drop(asked.spawn(collect(*id, client))),
-            Some(Err(error)) => collected.missing.push(format!("node {id}: {error}")),
-            None => collected.missing.push(format!("node {id}: its address for clients is unknown")),
+            Some(Err(error)) => archive.missing.push(format!("node {id}: {error}")),
+            None => archive.missing.push(format!("node {id}: its address for clients is unknown")),
         }
     }
     for node in asked.join_all().await {
-        collected.files.extend(node.files);
-        collected.missing.extend(node.missing);
+        archive.files.extend(node.files);
+        archive.missing.extend(node.missing);
     }
-    let failed = answers.iter().flatten().flat_map(|status| &status.failed);
+    let failed = responses.iter().flatten().flat_map(|status| &status.failed);
     let silent: BTreeMap<_, _> =
         failed.filter(|failed| !members.contains_key(&failed.id)).map(|failed| (failed.id, failed)).collect();
-    collected.missing.extend(silent.into_values().map(|MemberFailed { id, peer, reason, .. }| {
+    archive.missing.extend(silent.into_values().map(|MemberFailed { id, peer, reason, .. }| {
         let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
         format!("node {id}{place} did not answer: {reason}")
     }));
-    collected.missing.sort();
-    collected.missing.iter().for_each(|missing| warn(missing));
-    if !collected.missing.is_empty() {
-        collected.files.insert("missing.txt".to_owned(), collected.missing.join("\n"));
+    archive.missing.sort();
+    archive.missing.iter().for_each(|missing| warn(missing));
+    if !archive.missing.is_empty() {
+        archive.files.insert("missing.txt".to_owned(), archive.missing.join("\n"));
     }
 
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "-");
     let file = file.unwrap_or_else(|| PathBuf::from(format!("quorate-debug-{now}.zip")));
-    collected.write(&file).map_err(|error| Failure::file(&file, "write", &error))?;
-    let files = collected.files.keys().collect();
+    archive.write(&file).map_err(|error| CliError::file(&file, "write", &error))?;
+    let files = archive.files.keys().collect();
     if output.is_table() {
         output.line(&format!(
             "{}: the status, the settings and the metrics of the nodes, without secrets",
             file.display()
         ))?;
     } else {
-        output.value(&Written { file: &file, files, missing: &collected.missing })?;
+        output.value(&ArchiveJson { file: &file, files, missing: &archive.missing })?;
     }
     Ok(Exit::Ok)
 }
 
 /// Fetches the cluster status, the settings and the metrics from one node.
-async fn collect(id: u64, client: Client) -> Collected {
+async fn collect(id: u64, client: Client) -> Archive {
     let (status, config, metrics) = tokio::join!(client.cluster(), client.config(), client.metrics());
-    let mut collected = Collected::default();
-    collected.add(&format!("n{id}/cluster.json"), status.map(|status| json(&status)));
-    collected.add(&format!("n{id}/config.json"), config.map(|config| json(&config)));
-    collected.add(&format!("n{id}/metrics.txt"), metrics);
-    collected
+    let mut archive = Archive::default();
+    archive.add(&format!("n{id}/cluster.json"), status.map(|status| json(&status)));
+    archive.add(&format!("n{id}/config.json"), config.map(|config| json(&config)));
+    archive.add(&format!("n{id}/metrics.txt"), metrics);
+    archive
 }
 
 fn json<T: Serialize>(value: &T) -> String {
     serde_json::to_string_pretty(value).expect("these types have only text keys")
 }
 
-impl Collected {
+impl Archive {
     fn add(&mut self, name: &str, text: Result<String, ClientError>) {
         match text {
             Ok(text) => drop(self.files.insert(name.to_owned(), text)),

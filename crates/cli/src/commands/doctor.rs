@@ -12,11 +12,11 @@ use quorate_client::{ClientConfig, Endpoint};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::error::Failure;
-use crate::options::Common;
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::stderr::warn;
 use crate::output::{Output, OutputFormat, number};
-use crate::status::{StatusAnswer, ask_all, client_of, lookup_time, no_answer, statuses};
+use crate::status::{StatusResult, fetch_statuses, lookup_time, no_response, node_client, statuses};
 
 /// The default timeout of a status request. It exceeds the one second for which a node waits for the status of its peers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,9 +25,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// Failures of those members are left out: their addresses may be of no use outside the cluster's
 /// network. For the same reason, a response is ignored unless it comes from the expected node.
-pub(crate) async fn ask_cluster(config: &ClientConfig, timeout: Duration) -> Vec<StatusAnswer> {
-    let mut answers = ask_all(config, timeout).await;
-    let known = statuses(&answers);
+pub(crate) async fn fetch_cluster_statuses(config: &ClientConfig, timeout: Duration) -> Vec<StatusResult> {
+    let mut responses = fetch_statuses(config, timeout).await;
+    let known = statuses(&responses);
     let mut unasked = BTreeMap::new();
     for status in &known {
         // A member that is not reached may belong to another cluster, which is worth finding out.
@@ -44,14 +44,14 @@ pub(crate) async fn ask_cluster(config: &ClientConfig, timeout: Duration) -> Vec
     }
     let mut requests = JoinSet::new();
     for (id, (endpoint, cluster)) in unasked {
-        let Ok(client) = client_of(config, endpoint, timeout) else { continue };
+        let Ok(client) = node_client(config, endpoint, timeout) else { continue };
         requests.spawn(async move {
             let status = client.cluster().await.ok()?;
             (status.node == Some(id) && (cluster.is_none() || cluster == status.cluster)).then_some(status)
         });
     }
-    answers.extend(requests.join_all().await.into_iter().flatten().map(Ok));
-    answers
+    responses.extend(requests.join_all().await.into_iter().flatten().map(Ok));
+    responses
 }
 
 /// The result of `quorate doctor`: the problems of the cluster, and its status.
@@ -68,15 +68,15 @@ pub(crate) struct Diagnosis {
 
 impl Diagnosis {
     /// Finds the problems in the status answers of the nodes. If no node has answered, that is the only problem.
-    pub(crate) fn new(answers: &[StatusAnswer]) -> Diagnosis {
-        let statuses = statuses(answers);
+    pub(crate) fn new(responses: &[StatusResult]) -> Diagnosis {
+        let statuses = statuses(responses);
         let mut findings = diagnosis::findings(&statuses);
         if statuses.is_empty() {
             let action = "start the nodes, or name the right addresses with --endpoint".to_owned();
             findings.push(Finding {
                 code: FindingCode::NoAnswer,
                 node: None,
-                what: no_answer(answers),
+                what: no_response(responses),
                 action,
             });
         }
@@ -84,7 +84,7 @@ impl Diagnosis {
         let is_missing =
             |code| matches!(code, FindingCode::NoAnswer | FindingCode::NotReached | FindingCode::Rejected);
         if !findings.iter().any(|finding| is_missing(finding.code)) {
-            findings.extend(answers.iter().filter_map(|answer| answer.as_ref().err()).map(|error| {
+            findings.extend(responses.iter().filter_map(|answer| answer.as_ref().err()).map(|error| {
                 Finding {
                     code: FindingCode::EndpointFailed,
                     node: None,
@@ -100,10 +100,10 @@ impl Diagnosis {
     }
 }
 
-pub(crate) async fn run(output: &mut Output, common: &Common) -> Result<Exit, Failure> {
-    let config = common.client()?;
-    let answers = ask_cluster(&config, common.timeout(TIMEOUT + lookup_time(&config))?).await;
-    let diagnosis = Diagnosis::new(&answers);
+pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit, CliError> {
+    let config = global.client()?;
+    let responses = fetch_cluster_statuses(&config, global.timeout(TIMEOUT + lookup_time(&config))?).await;
+    let diagnosis = Diagnosis::new(&responses);
     let Diagnosis { healthy, findings, status } = &diagnosis;
     match output.format {
         OutputFormat::Json => output.value(&diagnosis)?,
@@ -119,7 +119,10 @@ pub(crate) async fn run(output: &mut Output, common: &Common) -> Result<Exit, Fa
         }
     }
     if status.is_some() && findings.iter().all(|finding| finding.code != FindingCode::EndpointFailed) {
-        answers.iter().filter_map(|answer| answer.as_ref().err()).for_each(|error| warn(&error.to_string()));
+        responses
+            .iter()
+            .filter_map(|answer| answer.as_ref().err())
+            .for_each(|error| warn(&error.to_string()));
     }
     Ok(match findings.first() {
         None => Exit::Ok,

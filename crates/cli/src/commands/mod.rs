@@ -17,8 +17,8 @@ use clap::{CommandFactory, Parser};
 use quorate_api::meaning::Exit;
 
 use crate::context::Context;
-use crate::error::Failure;
-use crate::options::Common;
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::Output;
 use crate::{dev, import};
 
@@ -29,24 +29,24 @@ Examples:
   quorate create lifecycle/job-1                an instance of the built-in machine
   quorate propose lifecycle/job-1 start --explain";
 
-const AFTER: &str = "\
+const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
 8 done, but the answer is missing";
 
 /// Replicated state machines: declare a lifecycle, and a quorum decides every transition.
 #[derive(Parser, Debug)]
-#[command(name = "quorate", version, before_help = EXAMPLES, after_help = AFTER)]
+#[command(name = "quorate", version, before_help = EXAMPLES, after_help = EXIT_CODES)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
-pub(crate) struct Arguments {
+pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) global: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
 /// Builds the `clap` parser. Commands that do not connect to a cluster hide connection flags such as `--endpoint` in their `--help`.
 pub(crate) fn command_line() -> clap::Command {
-    let all = Arguments::command();
+    let all = Cli::command();
     let hidden = |flags: &[&str]| {
         let hidden = all.get_arguments().filter(|flag| flags.contains(&flag.get_id().as_str()));
         hidden.map(|flag| flag.clone().hide(true)).collect::<Vec<_>>()
@@ -140,19 +140,19 @@ pub(crate) enum Command {
 }
 
 /// Runs a command. The client is created on demand, so offline commands work even if `QUORATE_ENDPOINTS` is invalid.
-pub(crate) async fn run(common: &Common, command: Command) -> Result<Exit, Failure> {
-    let output = &mut Output::new(common.output);
-    let context = || Context::new(common);
+pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, CliError> {
+    let output = &mut Output::new(global.output);
+    let context = || Context::new(global);
     match command {
         Command::Dev(args) => dev::run(output, &args).await,
-        Command::Server(args) => node::server::run(common, &args).await,
+        Command::Server(args) => node::server::run(global, &args).await,
         Command::Cert(command) => auth::cert::run(output, command),
         Command::Token(command) => auth::token::run(&mut context()?, command).await,
         Command::Key(command) => auth::key::run(&mut context()?, command).await,
         Command::Check(args) => machine::check::run(output, args),
         Command::Apply(args) => machine::apply::run(&mut context()?, args).await,
         Command::Machine(command) => machine::run(&mut context()?, command).await,
-        Command::Diagram(args) => machine::diagram::run(output, common, args).await,
+        Command::Diagram(args) => machine::diagram::run(output, global, args).await,
         Command::Migrate(args) => machine::migrate::run(&mut context()?, args).await,
         Command::Create(args) => instance::create::run(&mut context()?, args).await,
         Command::Propose(args) => instance::propose::run(&mut context()?, args).await,
@@ -165,15 +165,15 @@ pub(crate) async fn run(common: &Common, command: Command) -> Result<Exit, Failu
         Command::History(args) => instance::history::run(&mut context()?, args).await,
         Command::Watch(args) => watch::run(&mut context()?, args).await,
         Command::Webhook(command) => webhook::run(&mut context()?, command).await,
-        Command::Import(args) => import::run(&mut context()?, common, args).await,
-        Command::Top(args) => top::run(output, common, &args).await,
-        Command::Doctor => doctor::run(output, common).await,
+        Command::Import(args) => import::run(&mut context()?, global, args).await,
+        Command::Top(args) => top::run(output, global, &args).await,
+        Command::Doctor => doctor::run(output, global).await,
         Command::Cluster(command) => cluster::run(&mut context()?, command).await,
-        Command::Backup(command) => backup::run(output, common, command).await,
+        Command::Backup(command) => backup::run(output, global, command).await,
         Command::Log(command) => node::log::run(output, command),
         Command::Recover(args) => node::recover::run(output, &args),
-        Command::Config(command) => node::config::run(output, common, &command),
-        Command::Debug(command) => debug::run(output, common, command).await,
+        Command::Config(command) => node::config::run(output, global, &command),
+        Command::Debug(command) => debug::run(output, global, command).await,
         Command::Completions(args) => completions::run(&args),
     }
 }

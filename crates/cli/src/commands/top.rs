@@ -9,11 +9,11 @@ use quorate_api::text::plain;
 use quorate_client::{Client, ClientConfig};
 
 use crate::commands::cluster::role;
-use crate::error::Failure;
-use crate::options::{Common, duration};
+use crate::error::CliError;
+use crate::options::{GlobalArgs, duration};
 use crate::output::stderr::note;
 use crate::output::{Output, number};
-use crate::status::{ask_all, lookup_time, no_answer, statuses};
+use crate::status::{fetch_statuses, lookup_time, no_response, statuses};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct TopArgs {
@@ -38,21 +38,21 @@ struct Sample {
     commit: u64,
 }
 
-pub(crate) async fn run(output: &mut Output, common: &Common, arguments: &TopArgs) -> Result<Exit, Failure> {
-    let config = common.client()?;
-    let timeout = common.timeout(TIMEOUT + lookup_time(&config))?;
+pub(crate) async fn run(output: &mut Output, global: &GlobalArgs, args: &TopArgs) -> Result<Exit, CliError> {
+    let config = global.client()?;
+    let timeout = global.timeout(TIMEOUT + lookup_time(&config))?;
     let client = Client::new(ClientConfig { call_timeout: Some(timeout), ..config.clone() })?;
     let (mut before, mut updates) = (None, 0);
     // A rate needs two samples of the commit index, so take one before the first update.
     if output.is_table()
-        && let Some(status) = best(&statuses(&ask_all(&config, timeout).await))
+        && let Some(status) = best(&statuses(&fetch_statuses(&config, timeout).await))
     {
         rate(&mut before, status);
-        tokio::time::sleep(arguments.every.min(FIRST_PAUSE)).await;
+        tokio::time::sleep(args.every.min(FIRST_PAUSE)).await;
     }
     while !output.is_closed() {
-        let answers = ask_all(&config, timeout).await;
-        let statuses = statuses(&answers);
+        let responses = fetch_statuses(&config, timeout).await;
+        let statuses = statuses(&responses);
         match best(&statuses) {
             Some(status) if output.is_table() => {
                 let rate = rate(&mut before, status);
@@ -74,18 +74,18 @@ pub(crate) async fn run(output: &mut Output, common: &Common, arguments: &TopArg
                 output.screen(&lines.join("\n"))?;
             }
             Some(status) => output.value(status)?,
-            None if arguments.updates.is_some() => {
-                return Err(Failure::new(Exit::Unavailable, no_answer(&answers)));
+            None if args.updates.is_some() => {
+                return Err(CliError::new(Exit::Unavailable, no_response(&responses)));
             }
-            None if output.is_table() => output.screen(&no_answer(&answers))?,
+            None if output.is_table() => output.screen(&no_response(&responses))?,
             // The message goes to stderr, so that stdout contains only JSON.
-            None => note(&no_answer(&answers)),
+            None => note(&no_response(&responses)),
         }
         updates += 1;
-        if arguments.updates == Some(updates) {
+        if args.updates == Some(updates) {
             break;
         }
-        tokio::time::sleep(arguments.every).await;
+        tokio::time::sleep(args.every).await;
     }
     Ok(Exit::Ok)
 }

@@ -6,9 +6,9 @@ use quorate_client::ClientError;
 
 use crate::commands::instance::history::change;
 use crate::context::Context;
-use crate::error::Failure;
-use crate::output::moment;
+use crate::error::CliError;
 use crate::output::stderr::{note, warn};
+use crate::output::timestamp;
 use crate::signals::Signals;
 use crate::target;
 
@@ -25,10 +25,10 @@ pub(crate) struct WatchArgs {
     from: Option<Position>,
 }
 
-pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
     let WatchArgs { target, state, from } = args;
     let filter = filter(target.as_deref(), state)?;
-    warn_of_unknown_names(context, &filter).await;
+    warn_unknown_names(context, &filter).await;
     let mut watch = context.client.watch(filter, from);
     let mut is_first = true;
     let mut signals = Signals::new()?;
@@ -75,11 +75,11 @@ fn line(event: &Event) -> String {
         (false, false) if name.is_empty() => format!("{from} ─▶ {to}  ({outcome})"),
         (false, false) => format!("{from} ─{name}─▶ {to}"),
     };
-    format!("{:24}  {instance:30}  {:<9}  {way}", moment(record.time_ms), record.revision)
+    format!("{:24}  {instance:30}  {:<9}  {way}", timestamp(record.time_ms), record.revision)
 }
 
 /// Warns if the filter names an unknown machine or state, because it would match nothing. This is not an error: the name may be defined later.
-pub(super) async fn warn_of_unknown_names(context: &Context, filter: &EventFilter) {
+pub(super) async fn warn_unknown_names(context: &Context, filter: &EventFilter) {
     let Some(machine) = &filter.machine else { return };
     match (context.client.count(machine).await, &filter.state) {
         (Err(ClientError::Refused { problem, .. }), _) => warn(&problem.detail),
@@ -91,7 +91,7 @@ pub(super) async fn warn_of_unknown_names(context: &Context, filter: &EventFilte
     }
 }
 
-pub(super) fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, Failure> {
+pub(super) fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, CliError> {
     let Some(target) = target else { return Ok(EventFilter { state, ..EventFilter::default() }) };
     let (machine, id) = target::split(target)?;
     Ok(EventFilter { machine: Some(machine), id, state })

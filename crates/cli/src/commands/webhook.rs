@@ -4,9 +4,9 @@ use quorate_api::feed::Position;
 use quorate_api::meaning::Exit;
 use quorate_api::webhooks::{SetWebhook, WebhookState, WebhookStatus};
 
-use crate::commands::watch::{filter, warn_of_unknown_names};
+use crate::commands::watch::{filter, warn_unknown_names};
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::number;
 
 #[derive(clap::Subcommand, Debug)]
@@ -49,7 +49,7 @@ pub(crate) enum WebhookCommand {
     },
 }
 
-pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Result<Exit, CliError> {
     let (name, set) = match command {
         WebhookCommand::List => {
             let list = context.client.webhooks().await?;
@@ -62,7 +62,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             return Ok(Exit::Ok);
         }
         WebhookCommand::Delete { name } => {
-            let deleted = context.client.delete_webhook(&name).await.map_err(Failure::of_write)?;
+            let deleted = context.client.delete_webhook(&name).await.map_err(CliError::from_write)?;
             return done(context, &format!("{name} is deleted"), &deleted);
         }
         WebhookCommand::Set { name, url, of, state, from } => {
@@ -72,7 +72,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
                 (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
                 _ => filter(of.as_deref(), state)?,
             };
-            warn_of_unknown_names(context, &filter).await;
+            warn_unknown_names(context, &filter).await;
             (name, SetWebhook { url, filter, paused: false, from })
         }
         WebhookCommand::Pause { name } => {
@@ -82,26 +82,26 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             (name.clone(), SetWebhook { from, ..present(context, &name).await? })
         }
     };
-    let changed = context.client.set_webhook(&name, &set).await.map_err(Failure::of_write)?;
+    let changed = context.client.set_webhook(&name, &set).await.map_err(CliError::from_write)?;
     let what =
         if set.paused { "is paused" } else { "gets all changes from now on, and those that it has missed" };
     done(context, &format!("{name} {what}"), &changed)
 }
 
-fn done<T: serde::Serialize>(context: &mut Context, text: &str, value: &T) -> Result<Exit, Failure> {
+fn done<T: serde::Serialize>(context: &mut Context, text: &str, value: &T) -> Result<Exit, CliError> {
     match context.output.is_table() {
-        true => context.output.line(text).map_err(Failure::after_the_answer)?,
-        false => context.output.value(value).map_err(Failure::after_the_answer)?,
+        true => context.output.line(text).map_err(CliError::after_applied)?,
+        false => context.output.value(value).map_err(CliError::after_applied)?,
     }
     Ok(Exit::Ok)
 }
 
 /// The present settings of a webhook.
-async fn present(context: &Context, name: &str) -> Result<SetWebhook, Failure> {
+async fn present(context: &Context, name: &str) -> Result<SetWebhook, CliError> {
     let list = context.client.webhooks().await?;
     let found = list.webhooks.into_iter().find(|webhook| webhook.name == name);
     let webhook = found.ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("there is no webhook {name}"))
+        CliError::new(Exit::NotFound, format!("there is no webhook {name}"))
             .hint("`quorate webhook list` lists all")
     })?;
     Ok(SetWebhook { url: webhook.url, filter: webhook.filter, paused: false, from: None })

@@ -19,14 +19,14 @@ use serde::Serialize;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::dev::process::{DevNode, Order, State};
+use crate::dev::process::{Action, DevNode, State};
 
 type Nodes = Arc<Vec<DevNode>>;
 type Request = hyper::Request<Incoming>;
 
 /// The state of a node's process, as it is sent to the web console.
 #[derive(Serialize)]
-struct Told {
+struct NodeProcess {
     id: u64,
     api: String,
     #[serde(flatten)]
@@ -78,7 +78,7 @@ async fn answer(nodes: &Nodes, request: Request) -> Response {
             let what = format!("there is no route {} {}", request.method(), request.uri().path());
             problem(&Problem::new(ProblemCode::UnknownRoute, what, ORDERS))
         }
-        _ => pass_on(nodes, request).await,
+        _ => proxy(nodes, request).await,
     }
 }
 
@@ -93,8 +93,10 @@ fn is_for_this_machine(request: &Request) -> bool {
 
 /// `GET /dev/nodes`: the state of each node's process.
 fn list(nodes: &Nodes) -> Response {
-    let told: Vec<Told> =
-        nodes.iter().map(|node| Told { id: node.id, api: node.api.clone(), state: node.state() }).collect();
+    let told: Vec<NodeProcess> = nodes
+        .iter()
+        .map(|node| NodeProcess { id: node.id, api: node.api.clone(), state: node.state() })
+        .collect();
     json(StatusCode::OK, "application/json", &told)
 }
 
@@ -110,10 +112,10 @@ async fn order(nodes: &Nodes, id: &str, action: &str, headers: &HeaderMap) -> Re
         return problem(&Problem::new(ProblemCode::UnknownRoute, format!("there is no node {id}"), LISTED));
     };
     let order = match action {
-        "kill" => Order::Kill,
-        "pause" => Order::Pause,
-        "resume" => Order::Resume,
-        "start" => Order::Start,
+        "kill" => Action::Kill,
+        "pause" => Action::Pause,
+        "resume" => Action::Resume,
+        "start" => Action::Start,
         _ => {
             return problem(&Problem::new(
                 ProblemCode::UnknownRoute,
@@ -133,7 +135,7 @@ const ORDERS: &str = "send POST /dev/nodes/1/kill; the other actions are pause, 
 
 /// Forwards an API request of the web console to the first running node that accepts a connection.
 /// If that node is later killed or paused, the connection is closed, so that the browser can retry.
-async fn pass_on(nodes: &Nodes, mut request: Request) -> Response {
+async fn proxy(nodes: &Nodes, mut request: Request) -> Response {
     *request.version_mut() = Version::HTTP_11;
     let path = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);
     *request.uri_mut() = path.parse().unwrap_or_default();
@@ -148,7 +150,7 @@ async fn pass_on(nodes: &Nodes, mut request: Request) -> Response {
         tokio::spawn(async move {
             tokio::select! {
                 _ = connection => {}
-                () = nodes[place].rests() => {}
+                () = nodes[place].stopped_running() => {}
             }
         });
         return match sender.send_request(request).await {

@@ -24,13 +24,13 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
 use crate::commands::auth::cert::issue;
-use crate::commands::node::server::{environment, invalid, warn_of_open_directory};
-use crate::dev::process::{DevNode, Order, State};
-use crate::error::Failure;
+use crate::commands::node::server::{environment, invalid, warn_if_writable};
+use crate::dev::process::{Action, DevNode, State};
+use crate::error::CliError;
 use crate::output::stderr::note;
-use crate::output::{Output, counted};
-use crate::signals::{Signals, stop_at_once};
-use crate::status::client_of;
+use crate::output::{Output, pluralize};
+use crate::signals::{Signals, exit_now};
+use crate::status::node_client;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DevArgs {
@@ -54,9 +54,9 @@ pub(crate) struct DevArgs {
 /// The time limit for the first election.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
 /// The timeout of one request to a node that is starting.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while `dev` waits for nodes to start or to exit.
-const ASK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long to wait for the nodes of an earlier, killed `quorate dev` to exit.
 const OLD_NODES_WAIT: Duration = Duration::from_secs(10);
 /// The listen backlog of the console.
@@ -98,16 +98,16 @@ struct NodeJson {
     console: String,
 }
 
-pub(crate) async fn run(output: &mut Output, arguments: &DevArgs) -> Result<Exit, Failure> {
-    check_data(arguments)?;
+pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, CliError> {
+    check_data(args)?;
     // Validate the settings from the environment here, so that an error is reported once (not by each node) and before any file is written.
-    ServerConfig::load(None, environment().filter(|(name, _)| is_taken(name)), &[]).map_err(invalid)?;
-    warn_of_open_directory(&arguments.data_dir);
+    ServerConfig::load(None, environment().filter(|(name, _)| is_inherited(name)), &[]).map_err(invalid)?;
+    warn_if_writable(&args.data_dir);
     let mut signals = Signals::new()?;
-    let begun = Instant::now();
-    let mut cluster = start(arguments).await?;
+    let started = Instant::now();
+    let mut cluster = start(args).await?;
     let ran = tokio::select! {
-        ran = serve(output, arguments, &mut cluster, begun) => ran,
+        ran = serve(output, args, &mut cluster, started) => ran,
         () = signals.stop_or_hang_up() => Ok(()),
     };
     stop(&cluster.nodes, &mut signals).await;
@@ -115,46 +115,46 @@ pub(crate) async fn run(output: &mut Output, arguments: &DevArgs) -> Result<Exit
 }
 
 /// Whether `dev` passes the environment variable `name` to its nodes. Of Quorate's settings it passes only those for logging and tracing.
-fn is_taken(name: &str) -> bool {
+fn is_inherited(name: &str) -> bool {
     name.starts_with("QUORATE_LOG__") || name.starts_with("QUORATE_TRACES__")
 }
 
 /// Waits for a leader, shows the cluster, and serves the console.
 async fn serve(
     output: &mut Output,
-    arguments: &DevArgs,
+    args: &DevArgs,
     cluster: &mut Cluster,
-    begun: Instant,
-) -> Result<(), Failure> {
+    started: Instant,
+) -> Result<(), CliError> {
     let leader = tokio::time::timeout(LEADER_WAIT, first_leader(cluster)).await.map_err(|_| {
-        Failure::new(Exit::Error, format!("no leader was elected within {} s", LEADER_WAIT.as_secs()))
+        CliError::new(Exit::Error, format!("no leader was elected within {} s", LEADER_WAIT.as_secs()))
             .hint("QUORATE_LOG__LEVEL=info tells more; is the disk or the machine overloaded?")
     })?;
-    tell(output, arguments, cluster, leader?, begun.elapsed())?;
+    tell(output, args, cluster, leader?, started.elapsed())?;
     if let Some(listener) = cluster.page.take() {
         let served = console::serve(listener, Arc::clone(&cluster.nodes)).await;
-        return served.map_err(|error| Failure::new(Exit::Error, format!("the console has ended: {error}")));
+        return served.map_err(|error| CliError::new(Exit::Error, format!("the console has ended: {error}")));
     }
     for node in cluster.nodes.iter() {
         node.ended().await;
     }
-    Err(Failure::new(Exit::Error, "no node is left"))
+    Err(CliError::new(Exit::Error, "no node is left"))
 }
 
 /// Checks that `quorate dev` can use the data directory. Fails if it belongs to a `quorate server`, or to a `dev` cluster of a different size.
-fn check_data(arguments: &DevArgs) -> Result<(), Failure> {
-    let dir = &arguments.data_dir;
+fn check_data(args: &DevArgs) -> Result<(), CliError> {
+    let dir = &args.data_dir;
     if dir.join("NODE").exists() {
         let what = format!("{} is the data directory of a single node", dir.display());
-        return Err(Failure::new(Exit::Error, what).hint("choose another one with --data-dir"));
+        return Err(CliError::new(Exit::Error, what).hint("choose another one with --data-dir"));
     }
     let exists = |id: &u64| node_dir(dir, *id).exists();
     let found = (1..=9).filter(exists).count() as u64;
-    if found == 0 || found == arguments.nodes {
+    if found == 0 || found == args.nodes {
         return Ok(());
     }
-    let what = format!("{} holds a cluster of {found}, not of {}", dir.display(), arguments.nodes);
-    Err(Failure::new(Exit::Error, what)
+    let what = format!("{} holds a cluster of {found}, not of {}", dir.display(), args.nodes);
+    Err(CliError::new(Exit::Error, what)
         .hint(format!("start it with --nodes {found}, or choose another directory with --data-dir")))
 }
 
@@ -163,16 +163,16 @@ fn node_dir(dir: &Path, id: u64) -> PathBuf {
 }
 
 /// Reserves the ports, writes a settings file for each node, and starts the nodes. Writes no settings if a port or the data directory is in use.
-async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
+async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     // Check that the highest port is in range before the data directory is created.
-    port(arguments.api_port, arguments.nodes, 2)?;
-    let lock = lock(&arguments.data_dir)?;
-    wait_for_old_nodes(arguments).await;
+    port(args.api_port, args.nodes, 2)?;
+    let lock = lock(&args.data_dir)?;
+    wait_for_old_nodes(args).await;
     let mut bound = Vec::new();
-    for id in 1..=arguments.nodes {
-        bound.push((id, bind(arguments.api_port, id, 0)?, bind(arguments.api_port, id, 1)?));
+    for id in 1..=args.nodes {
+        bound.push((id, bind(args.api_port, id, 0)?, bind(args.api_port, id, 1)?));
     }
-    let page = if arguments.tls { None } else { Some(bind(arguments.api_port, 1, 2)?) };
+    let page = if args.tls { None } else { Some(bind(args.api_port, 1, 2)?) };
     let mut members = Vec::new();
     for (id, api, peer) in &bound {
         members.push((*id, [address(api)?, address(peer)?]));
@@ -181,7 +181,7 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
     // is down. Other systems need the ports released.
     let reserved = bound.into_iter().flat_map(|(_, api, peer)| [api, peer]);
     let reserved = reserved.filter(|_| cfg!(target_os = "linux")).collect();
-    let scheme = if arguments.tls { "https" } else { "http" };
+    let scheme = if args.tls { "https" } else { "http" };
     let console = match &page {
         Some(page) => format!("http://{}", address(page)?),
         None => format!("https://{}/ui/", members[0].1[0]),
@@ -190,7 +190,7 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
         Some(_) => format!("{console} can start it again"),
         None => "stop and start `quorate dev` to bring it back".to_owned(),
     };
-    let certs = if arguments.tls { Some(certificates(arguments)?) } else { None };
+    let certs = if args.tls { Some(certificates(args)?) } else { None };
     let endpoints = members.iter().map(|(_, [api, _])| format!("{scheme}://{api}")).collect::<Vec<_>>();
     let client = ClientConfig {
         tls: certs.as_ref().map(|certs| ClientTls::open(&certs.join("client-dev"))).transpose()?,
@@ -198,8 +198,8 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
     };
     let mut nodes = Vec::new();
     for (id, addresses) in &members {
-        let settings = write_settings(arguments, *id, &members, certs.as_deref())?;
-        let data_dir = node_dir(&arguments.data_dir, *id);
+        let settings = write_settings(args, *id, &members, certs.as_deref())?;
+        let data_dir = node_dir(&args.data_dir, *id);
         nodes.push(DevNode::start(*id, addresses.clone(), data_dir, settings, help.clone())?);
     }
     let page = page.map(|page| page.listen(PAGE_BACKLOG)).transpose().map_err(|error| of_socket(&error))?;
@@ -207,50 +207,50 @@ async fn start(arguments: &DevArgs) -> Result<Cluster, Failure> {
 }
 
 /// Locks the directory. The system releases the lock when this program ends, however it ends.
-fn lock(dir: &Path) -> Result<File, Failure> {
+fn lock(dir: &Path) -> Result<File, CliError> {
     let path = dir.join("LOCK");
     let file =
         std::fs::create_dir_all(dir).and_then(|()| File::options().create(true).append(true).open(&path));
-    let file = file.map_err(|error| Failure::file(&path, "write", &error))?;
+    let file = file.map_err(|error| CliError::file(&path, "write", &error))?;
     file.try_lock().map_err(|_| {
-        Failure::new(Exit::Error, format!("another `quorate dev` uses the directory {}", dir.display()))
+        CliError::new(Exit::Error, format!("another `quorate dev` uses the directory {}", dir.display()))
             .hint("stop it, or choose another directory with --data-dir, and other ports with --api-port")
     })?;
     Ok(file)
 }
 
 /// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data directories, at most for `OLD_NODES_WAIT`.
-async fn wait_for_old_nodes(arguments: &DevArgs) {
-    let begun = Instant::now();
-    let directories = (1..=arguments.nodes).map(|id| node_dir(&arguments.data_dir, id));
+async fn wait_for_old_nodes(args: &DevArgs) {
+    let started = Instant::now();
+    let directories = (1..=args.nodes).map(|id| node_dir(&args.data_dir, id));
     for directory in directories.filter(|directory| directory.exists()) {
         let is_used = || {
             let locked = RealDisk::open(&directory).and_then(DataDir::open);
             matches!(locked, Err(LogError::InUse))
         };
-        while is_used() && begun.elapsed() < OLD_NODES_WAIT {
-            tokio::time::sleep(ASK_EVERY).await;
+        while is_used() && started.elapsed() < OLD_NODES_WAIT {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Writes the settings file for one node's `quorate server` next to its data directory. Returns the path.
 fn write_settings(
-    arguments: &DevArgs,
+    args: &DevArgs,
     id: u64,
     members: &[(u64, [String; 2])],
     certs: Option<&Path>,
-) -> Result<PathBuf, Failure> {
-    let file = arguments.data_dir.join(format!("n{id}.toml"));
+) -> Result<PathBuf, CliError> {
+    let file = args.data_dir.join(format!("n{id}.toml"));
     let path = |path: &Path| match path.to_str() {
         // A JSON string is also a valid TOML string.
         Some(path) => Ok(serde_json::Value::from(path).to_string()),
-        None => Err(Failure::usage(format!("{}: the path is not valid UTF-8", path.display()))),
+        None => Err(CliError::usage(format!("{}: the path is not valid UTF-8", path.display()))),
     };
     // Use small log segments to save disk space, because each node preallocates a whole segment at its start.
     let mut text = format!(
         "{SETTINGS_HEADER}\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
-        path(&node_dir(&arguments.data_dir, id))?
+        path(&node_dir(&args.data_dir, id))?
     );
     if let Some(certs) = certs {
         let certs = path(&certs.join(format!("node-{id}")))?;
@@ -264,9 +264,9 @@ fn write_settings(
         .is_ok_and(|found| !found.is_empty() && !found.starts_with(SETTINGS_HEADER.as_bytes()))
     {
         let what = format!("{} exists and was not written by `quorate dev`", file.display());
-        return Err(Failure::new(Exit::Error, what).hint("choose another directory with --data-dir"));
+        return Err(CliError::new(Exit::Error, what).hint("choose another directory with --data-dir"));
     }
-    std::fs::write(&file, text).map_err(|error| Failure::file(&file, "write", &error))?;
+    std::fs::write(&file, text).map_err(|error| CliError::file(&file, "write", &error))?;
     Ok(file)
 }
 
@@ -274,10 +274,10 @@ fn write_settings(
 const SETTINGS_HEADER: &str = "# `quorate dev` writes this file at each start.";
 
 /// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the directory that contains them.
-fn certificates(arguments: &DevArgs) -> Result<PathBuf, Failure> {
-    let dir = arguments.data_dir.join("certs");
+fn certificates(args: &DevArgs) -> Result<PathBuf, CliError> {
+    let dir = args.data_dir.join("certs");
     let authority = if dir.exists() { Authority::open(&dir)? } else { Authority::create(&dir, "dev")? };
-    for id in 1..=arguments.nodes {
+    for id in 1..=args.nodes {
         issue(&authority, &Holder::Node(id), &[], CERTIFICATE_DAYS, &dir)?;
     }
     issue(&authority, &Holder::Client("dev".to_owned()), &[], CERTIFICATE_DAYS, &dir)?;
@@ -285,16 +285,16 @@ fn certificates(arguments: &DevArgs) -> Result<PathBuf, Failure> {
 }
 
 /// A port of node `id`: `base + 10 * (id - 1)` for clients and the next port for peers. `base` 0 means any free port.
-fn port(base: u16, id: u64, offset: u16) -> Result<u16, Failure> {
+fn port(base: u16, id: u64, offset: u16) -> Result<u16, CliError> {
     if base == 0 {
         return Ok(0);
     }
     let port = u64::from(base) + (id - 1) * 10 + u64::from(offset);
     u16::try_from(port)
-        .map_err(|_| Failure::usage(format!("--api-port {base} leaves no ports for {id} nodes")))
+        .map_err(|_| CliError::usage(format!("--api-port {base} leaves no ports for {id} nodes")))
 }
 
-fn bind(base: u16, id: u64, offset: u16) -> Result<TcpSocket, Failure> {
+fn bind(base: u16, id: u64, offset: u16) -> Result<TcpSocket, CliError> {
     let port = port(base, id, offset)?;
     let bound = TcpSocket::new_v4().and_then(|socket| {
         socket.set_reuseaddr(true)?;
@@ -303,34 +303,34 @@ fn bind(base: u16, id: u64, offset: u16) -> Result<TcpSocket, Failure> {
     });
     bound.map_err(|error| {
         let what = format!("cannot listen on 127.0.0.1:{port}: {error}");
-        Failure::new(Exit::Error, what).hint(
+        CliError::new(Exit::Error, what).hint(
             "another program uses this port, perhaps another `quorate dev`; stop it, or choose other ports with --api-port",
         )
     })
 }
 
-fn address(socket: &TcpSocket) -> Result<String, Failure> {
+fn address(socket: &TcpSocket) -> Result<String, CliError> {
     socket.local_addr().map(|address| address.to_string()).map_err(|error| of_socket(&error))
 }
 
-fn of_socket(error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Error, format!("a socket cannot be used: {error}"))
+fn of_socket(error: &std::io::Error) -> CliError {
+    CliError::new(Exit::Error, format!("a socket cannot be used: {error}"))
 }
 
 /// Waits until every node is ready, and returns the leader.
-async fn first_leader(cluster: &Cluster) -> Result<u64, Failure> {
+async fn first_leader(cluster: &Cluster) -> Result<u64, CliError> {
     let mut leader = None;
     for (node, endpoint) in cluster.nodes.iter().zip(&cluster.client.endpoints) {
-        let client = client_of(&cluster.client, endpoint.clone(), ASK_TIMEOUT)?;
+        let client = node_client(&cluster.client, endpoint.clone(), REQUEST_TIMEOUT)?;
         while client.ready().await.is_err() || leader.is_none() {
             if node.state() == State::Ended {
-                return Err(Failure::new(Exit::Error, format!("node {} does not start", node.id)));
+                return Err(CliError::new(Exit::Error, format!("node {} does not start", node.id)));
             }
             leader = client.cluster().await.ok().and_then(|status| status.leader);
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    leader.ok_or_else(|| Failure::new(Exit::Error, "there is no node"))
+    leader.ok_or_else(|| CliError::new(Exit::Error, "there is no node"))
 }
 
 /// Stops all nodes at the same time. A second signal ends the program at once, and its nodes with it; acknowledged writes are on the disks already.
@@ -339,22 +339,22 @@ async fn stop(nodes: &Arc<Vec<DevNode>>, signals: &mut Signals) {
     let mut stopping = JoinSet::new();
     for place in 0..nodes.len() {
         let nodes = Arc::clone(nodes);
-        stopping.spawn(async move { nodes[place].order(Order::Stop).await });
+        stopping.spawn(async move { nodes[place].order(Action::Stop).await });
     }
     tokio::select! {
         _ = stopping.join_all() => {}
-        () = signals.stop() => stop_at_once(),
+        () = signals.stop() => exit_now(),
     }
 }
 
 /// Shows the nodes and some commands to try.
 fn tell(
     output: &mut Output,
-    arguments: &DevArgs,
+    args: &DevArgs,
     cluster: &Cluster,
     leader: u64,
     took: Duration,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let nodes = cluster.nodes.iter().zip(&cluster.client.endpoints).map(|(node, endpoint)| NodeJson {
         id: node.id,
         api: endpoint.to_string(),
@@ -369,11 +369,11 @@ fn tell(
         return output.value(&nodes);
     }
     let endpoints = nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
-    if arguments.quiet {
+    if args.quiet {
         return output.line(&format!("QUORATE_ENDPOINTS={endpoints}"));
     }
     let (count, ms) = (nodes.len(), took.as_millis());
-    let nodes_word = counted(count as u64, "node", "nodes");
+    let nodes_word = pluralize(count as u64, "node", "nodes");
     output.line(&format!("quorate dev: {nodes_word}, a leader after {ms} ms\n"))?;
     let rows = nodes.iter().map(|node| {
         let role = if node.leader { "leader" } else { "follower" };
@@ -385,13 +385,13 @@ fn tell(
         vec![format!("n{}", node.id), role.to_owned(), process, node.api.clone(), node.peer.clone(), data]
     });
     output.table(&["NODE", "ROLE", "PROCESS", "CLIENTS", "PEERS", "DATA"], rows.collect())?;
-    output.line(&advice(arguments, &cluster.console, &endpoints, count))
+    output.line(&advice(args, &cluster.console, &endpoints, count))
 }
 
 /// The text that `dev` prints after its start: the address of the console and some commands to try.
-fn advice(arguments: &DevArgs, console: &str, endpoints: &str, count: usize) -> String {
-    let (dir, quorum, program) = (arguments.data_dir.display(), count / 2 + 1, program());
-    let buttons = if arguments.tls {
+fn advice(args: &DevArgs, console: &str, endpoints: &str, count: usize) -> String {
+    let (dir, quorum, program) = (args.data_dir.display(), count / 2 + 1, program());
+    let buttons = if args.tls {
         "   (it warns about the certificate, and asks for a token)"
     } else {
         "   (here you can also kill nodes and start them again)"
@@ -402,7 +402,7 @@ fn advice(arguments: &DevArgs, console: &str, endpoints: &str, count: usize) -> 
          In a browser:\n  {console}{buttons}\n\n\
          In another terminal:\n  export QUORATE_ENDPOINTS={endpoints}"
     );
-    if arguments.tls {
+    if args.tls {
         let _ = write!(
             text,
             "\n  export QUORATE_CERTS={dir}/certs/client-dev\n  \

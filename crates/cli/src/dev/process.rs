@@ -10,8 +10,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::dev::{ASK_EVERY, DEFAULT_LEVEL, LOG_LEVEL, is_taken};
-use crate::error::Failure;
+use crate::dev::{DEFAULT_LEVEL, LOG_LEVEL, POLL_INTERVAL, is_inherited};
+use crate::error::CliError;
 
 /// The state of a node's process in the `quorate dev` cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -27,7 +27,7 @@ pub(crate) enum State {
 
 /// An action on the process of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Order {
+pub(crate) enum Action {
     /// Kill the process at once, as `kill -9` does.
     Kill,
     Pause,
@@ -46,7 +46,7 @@ pub(crate) struct DevNode {
     pub(crate) peer: String,
     pub(crate) data_dir: PathBuf,
     state: watch::Receiver<State>,
-    orders: mpsc::Sender<(Order, oneshot::Sender<Result<(), String>>)>,
+    orders: mpsc::Sender<(Action, oneshot::Sender<Result<(), String>>)>,
 }
 
 impl DevNode {
@@ -57,12 +57,12 @@ impl DevNode {
         data_dir: PathBuf,
         settings: PathBuf,
         help: String,
-    ) -> Result<DevNode, Failure> {
+    ) -> Result<DevNode, CliError> {
         let (told, state) = watch::channel(State::Ended);
         let (orders, taken) = mpsc::channel(1);
-        let mut keeper = Keeper { id, settings, help, running: None, told };
-        keeper.start().map_err(|what| Failure::new(Exit::Error, what))?;
-        tokio::spawn(keeper.keep(taken));
+        let mut supervisor = Supervisor { id, settings, help, running: None, told };
+        supervisor.start().map_err(|what| CliError::new(Exit::Error, what))?;
+        tokio::spawn(supervisor.keep(taken));
         Ok(DevNode { id, api, peer, data_dir, state, orders })
     }
 
@@ -76,14 +76,14 @@ impl DevNode {
     }
 
     /// Waits until the node's process is paused or has exited.
-    pub(crate) async fn rests(&self) {
+    pub(crate) async fn stopped_running(&self) {
         let mut state = self.state.clone();
         // `wait_for` fails only while the whole program shuts down, so its error is ignored.
         let _ = state.wait_for(|state| !matches!(state, State::Running { .. })).await;
     }
 
     /// Kills, pauses, resumes, starts or stops the process, and waits until that is done.
-    pub(crate) async fn order(&self, order: Order) -> Result<(), String> {
+    pub(crate) async fn order(&self, order: Action) -> Result<(), String> {
         let (answer, done) = oneshot::channel();
         // Sending the order fails only during shutdown. It is safe to ignore that failure, because `done.await` below then returns an error.
         let _ = self.orders.send((order, answer)).await;
@@ -92,7 +92,7 @@ impl DevNode {
 }
 
 /// Owns the child process and sends all signals to it, so that no signal can reach another process that reuses its pid.
-struct Keeper {
+struct Supervisor {
     id: u64,
     settings: PathBuf,
     help: String,
@@ -117,13 +117,13 @@ async fn pause(pid: Pid) -> std::io::Result<()> {
     let options =
         WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     while waitid(WaitId::Pid(pid), options)?.is_none() {
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-impl Keeper {
-    async fn keep(mut self, mut orders: mpsc::Receiver<(Order, oneshot::Sender<Result<(), String>>)>) {
+impl Supervisor {
+    async fn keep(mut self, mut orders: mpsc::Receiver<(Action, oneshot::Sender<Result<(), String>>)>) {
         loop {
             tokio::select! {
                 ended = end_of(self.running.as_mut()) => {
@@ -131,41 +131,43 @@ impl Keeper {
                     self.told.send_replace(State::Ended);
                     let ended = ended.map_or_else(|error| error.to_string(), |status| status.to_string());
                     let what = format!("node {} has ended: {ended}", self.id);
-                    Failure::new(Exit::Error, what).hint(&self.help).tell();
+                    CliError::new(Exit::Error, what).hint(&self.help).report();
                 }
                 order = orders.recv() => {
                     let Some((order, answer)) = order else { return };
-                    let _ = answer.send(self.obey(order).await);
+                    let _ = answer.send(self.execute(order).await);
                 }
             }
         }
     }
 
-    async fn obey(&mut self, order: Order) -> Result<(), String> {
+    async fn execute(&mut self, order: Action) -> Result<(), String> {
         let failed = |error: std::io::Error| error.to_string();
         let Some(running) = self.running.as_mut() else {
             return match order {
-                Order::Start => self.start(),
-                Order::Stop => Ok(()),
-                Order::Kill | Order::Pause | Order::Resume => Err(format!("node {} does not run", self.id)),
+                Action::Start => self.start(),
+                Action::Stop => Ok(()),
+                Action::Kill | Action::Pause | Action::Resume => {
+                    Err(format!("node {} does not run", self.id))
+                }
             };
         };
         let pid = running.pid.as_raw_nonzero().get().unsigned_abs();
         let state = match order {
-            Order::Start => return Err(format!("node {} runs already", self.id)),
-            Order::Pause => {
+            Action::Start => return Err(format!("node {} runs already", self.id)),
+            Action::Pause => {
                 pause(running.pid).await.map_err(failed)?;
                 State::Paused { pid }
             }
-            Order::Resume => {
+            Action::Resume => {
                 kill_process(running.pid, Signal::CONT).map_err(|error| failed(error.into()))?;
                 State::Running { pid }
             }
-            Order::Kill => {
+            Action::Kill => {
                 running.child.kill().await.map_err(failed)?;
                 State::Ended
             }
-            Order::Stop => {
+            Action::Stop => {
                 // Resume the process first, because it may be paused. Errors are ignored: it may have just exited.
                 let _ = kill_process(running.pid, Signal::CONT);
                 let _ = running.stdin.write_all(b"\n").await;
@@ -187,7 +189,7 @@ impl Keeper {
         // Remove Quorate's variables from the environment of the node, except the settings for logging and tracing.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
-            if text.starts_with("QUORATE_") && !is_taken(&text) {
+            if text.starts_with("QUORATE_") && !is_inherited(&text) {
                 command.env_remove(&name);
             }
         }

@@ -20,10 +20,10 @@ pub(crate) struct KnownIds {
 
 impl KnownIds {
     pub(crate) fn new() -> KnownIds {
-        KnownIds::max_with_len(MAX_IDS_LEN)
+        KnownIds::with_limit(MAX_IDS_LEN)
     }
 
-    fn max_with_len(max_len: usize) -> KnownIds {
+    fn with_limit(max_len: usize) -> KnownIds {
         KnownIds { ids: HashSet::new(), max_len, forgotten: false }
     }
 
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn an_id_is_new_once_until_the_bound_is_reached() {
-        let mut known = KnownIds::max_with_len(2);
+        let mut known = KnownIds::with_limit(2);
         let new = ["a", "b", "a", "c", "c", "a"].map(|id| known.insert(id));
         assert_eq!(new, [true, true, false, true, false, true]);
         assert!(known.has_forgotten());

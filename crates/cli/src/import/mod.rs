@@ -21,18 +21,18 @@ use quorate_api::header::format_session;
 use quorate_api::meaning::Exit;
 use quorate_client::RetryPolicy;
 
-use crate::context::{Context, Words, watched_client};
-use crate::error::Failure;
+use crate::context::{Context, Vocabulary, monitored_client};
+use crate::error::CliError;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, refuse_overwrite};
 use crate::import::report::{Counts, DryReport, Report};
 use crate::import::runner::Runner;
 use crate::import::scan::{Scan, scan};
-use crate::import::session::{Pulse, Session};
+use crate::import::session::{Session, Watchdog};
 use crate::import::source::Source;
-use crate::options::Common;
+use crate::options::GlobalArgs;
 use crate::output::stderr::{note, warn};
-use crate::output::{counted, number};
+use crate::output::{number, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {
@@ -53,9 +53,9 @@ pub(crate) struct ImportArgs {
 }
 
 /// An import fails after this time without any answer, unless the user chose another time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry policy of an import: unlimited attempts, because `--timeout` limits the time without an answer.
-const PATIENT: RetryPolicy = RetryPolicy {
+const RETRY_FOREVER: RetryPolicy = RetryPolicy {
     max_attempts: u32::MAX,
     delay_base: Duration::from_millis(20),
     max_delay: Duration::from_millis(500),
@@ -63,52 +63,51 @@ const PATIENT: RetryPolicy = RetryPolicy {
 
 pub(crate) async fn run(
     context: &mut Context,
-    common: &Common,
-    arguments: ImportArgs,
-) -> Result<Exit, Failure> {
-    let machine = &arguments.machine;
-    quorate_machine::check_name(machine).map_err(|why| Failure::usage(format!("`{machine}`: {why}")))?;
-    refuse_overwrite(&arguments.file, arguments.rejected.as_deref())?;
-    let source = Source::open(&arguments.file)?;
+    global: &GlobalArgs,
+    args: ImportArgs,
+) -> Result<Exit, CliError> {
+    let machine = &args.machine;
+    quorate_machine::check_name(machine).map_err(|why| CliError::usage(format!("`{machine}`: {why}")))?;
+    refuse_overwrite(&args.file, args.rejected.as_deref())?;
+    let source = Source::open(&args.file)?;
     let mut progress = Progress::check(source.bytes);
     let found = scan(&source, machine, &mut progress)?;
     if found.rows == 0 {
         warn(&format!("{} has no rows", source.path.display()));
     }
     // From here on, the import retries failed calls. It gives up when the cluster has not answered for the duration set by `--timeout`.
-    let patience = common.timeout(PATIENCE)?;
-    let client = watched_client(common, PATIENT, patience)?;
+    let timeout = global.timeout(DEFAULT_TIMEOUT)?;
+    let client = monitored_client(global, RETRY_FOREVER, timeout)?;
     let session = Arc::new(Session {
         client,
         machine: machine.clone(),
         id: found.session,
-        pulse: Pulse::new(patience),
+        watchdog: Watchdog::new(timeout),
     });
     let definition = match session.definition().await {
         Ok(definition) => definition,
         Err(failure) => {
             progress.finish();
             if failure.exit == Exit::NotFound {
-                return Err(context.advise(failure, machine).await);
+                return Err(context.with_machine_hint(failure, machine).await);
             }
             return Err(failure);
         }
     };
-    let hopeless = warn_of_unknown_names(&definition, &found);
+    let unknown_rows = warn_unknown_names(&definition, &found);
     let file = source.path.to_string_lossy().into_owned();
-    if arguments.dry_run {
+    if args.dry_run {
         progress.finish();
         let Scan { rows, ids, ids_exact, events, targets, .. } = found;
-        let machine = arguments.machine;
+        let machine = args.machine;
         let report = DryReport { file, machine, dry_run: true, rows, ids, ids_exact, events, targets };
         report.write(&mut context.output)?;
         return Ok(Exit::Ok);
     }
-    if hopeless == found.rows && hopeless > 0 {
+    if unknown_rows == found.rows && unknown_rows > 0 {
         let what = format!("{machine} has none of the events and states in this file: nothing was proposed");
-        return Err(
-            Failure::usage(what).hint("check the name of the machine: `quorate machine list` lists all machines")
-        );
+        return Err(CliError::usage(what)
+            .hint("check the name of the machine: `quorate machine list` lists all machines"));
     }
     let mut report = Report {
         file,
@@ -120,26 +119,26 @@ pub(crate) async fn run(
         elapsed_ms: 0,
         rows_per_s: 0,
     };
-    propose_all(&arguments, &source, session, progress, &mut report).await?;
+    propose_all(&args, &source, session, progress, &mut report).await?;
     report.write(&mut context.output)?;
     Ok(Exit::Ok)
 }
 
 /// The second pass over the file: proposes all rows. It fills in `report` even if it fails.
 async fn propose_all(
-    arguments: &ImportArgs,
+    args: &ImportArgs,
     source: &Source,
     session: Arc<Session>,
     mut progress: Progress,
     report: &mut Report,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let columns = source.rows()?.columns;
     session.open().await?;
-    let begun_at = session.committed().await;
-    let mut rejected = RejectedFile::new(&source.path, arguments.rejected.clone(), &columns)?;
+    let start_index = session.committed().await;
+    let mut rejected = RejectedFile::new(&source.path, args.rejected.clone(), &columns)?;
     progress.start(report.rows);
-    let max_inflight = usize::try_from(arguments.inflight).unwrap_or(usize::MAX);
-    let mut runner = Runner::new(session, begun_at, max_inflight, &mut report.counts, &mut rejected);
+    let max_inflight = usize::try_from(args.inflight).unwrap_or(usize::MAX);
+    let mut runner = Runner::new(session, start_index, max_inflight, &mut report.counts, &mut rejected);
     let ran = runner.run(source, &mut progress).await;
     let answered = runner.answered();
     drop(runner);
@@ -157,26 +156,26 @@ async fn propose_all(
     }
     if !source.is_unchanged() {
         let what = format!("{} was changed while it was imported", source.path.display());
-        return Err(Failure::new(Exit::Error, what).hint("import a copy of the file that does not change"));
+        return Err(CliError::new(Exit::Error, what).hint("import a copy of the file that does not change"));
     }
     Ok(())
 }
 
 /// Prints a warning for each event or state that appears in the imported file but not in the machine definition. Returns the number of rows that use
 /// these unknown names. Those rows will be rejected.
-fn warn_of_unknown_names(definition: &MachineDefinition, found: &Scan) -> u64 {
-    let words = Words::of(definition);
-    let mut hopeless = 0;
+fn warn_unknown_names(definition: &MachineDefinition, found: &Scan) -> u64 {
+    let words = Vocabulary::of(definition);
+    let mut unknown_rows = 0;
     let named = [("event", &words.events, &found.events), ("state", &words.states, &found.targets)];
     for (kind, known, names) in named {
         for (name, rows) in names.iter().filter(|(name, _)| !known.contains(name)) {
             let machine = &definition.machine;
             warn(&format!(
                 "{machine} has no {kind} `{name}`: {} will be rejected",
-                counted(*rows, "row", "rows")
+                pluralize(*rows, "row", "rows")
             ));
-            hopeless += rows;
+            unknown_rows += rows;
         }
     }
-    hopeless
+    unknown_rows
 }

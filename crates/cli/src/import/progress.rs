@@ -9,9 +9,9 @@ use crate::output::number;
 use crate::output::stderr::{note, set_bar};
 
 /// The interval between two progress lines when stderr is not a terminal.
-const LINE_EVERY: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of checked rows between two updates of the progress display.
-const ROWS_PER_LOOK: u64 = 1024;
+const ROWS_PER_UPDATE: u64 = 1024;
 
 /// The progress of an import.
 #[derive(Debug)]
@@ -36,12 +36,12 @@ impl Progress {
 
     /// Updates the progress display while the import checks its file. `row` and `bytes` count the rows and bytes checked so far.
     pub(crate) fn checked(&mut self, row: u64, bytes: u64) {
-        if !row.is_multiple_of(ROWS_PER_LOOK) {
+        if !row.is_multiple_of(ROWS_PER_UPDATE) {
             return;
         }
         match &self.bar {
             Some(bar) => bar.set_position(bytes),
-            None if self.told.elapsed() >= LINE_EVERY => {
+            None if self.told.elapsed() >= REPORT_INTERVAL => {
                 self.told = Instant::now();
                 note(&format!("checking: {} rows", number(row)));
             }
@@ -73,7 +73,7 @@ impl Progress {
             bar.set_message(stalled.map_or_else(rate, waiting));
             return;
         }
-        if self.told.elapsed() < LINE_EVERY {
+        if self.told.elapsed() < REPORT_INTERVAL {
             return;
         }
         self.told = Instant::now();

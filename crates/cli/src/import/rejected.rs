@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use csv::StringRecord;
 use quorate_api::meaning::Exit;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::import::row::Row;
 use crate::import::source::Source;
 use crate::output::stderr::warn;
 
 /// Refuses to write the rejected rows over the imported file, or over any file that is not the output of an earlier import.
-pub(crate) fn refuse_overwrite(import: &Path, chosen: Option<&Path>) -> Result<(), Failure> {
+pub(crate) fn refuse_overwrite(import: &Path, chosen: Option<&Path>) -> Result<(), CliError> {
     let beside = with_suffix(import, ".rejected.csv");
     let rejected = chosen.unwrap_or(&beside);
     let what = if is_same_file(import, rejected) {
@@ -26,7 +26,7 @@ pub(crate) fn refuse_overwrite(import: &Path, chosen: Option<&Path>) -> Result<(
     } else {
         return Ok(());
     };
-    Err(Failure::usage(what).hint("name another file with --rejected"))
+    Err(CliError::usage(what).hint("name another file with --rejected"))
 }
 
 /// Fails if `path` is a regular file with content other than rejected rows.
@@ -132,7 +132,7 @@ impl RejectedFile {
         import: &Path,
         chosen: Option<PathBuf>,
         columns: &[String],
-    ) -> Result<RejectedFile, Failure> {
+    ) -> Result<RejectedFile, CliError> {
         let columns = columns.to_vec();
         let is_default = chosen.is_none();
         let path = chosen.unwrap_or_else(|| with_suffix(import, ".rejected.csv"));
@@ -148,7 +148,7 @@ impl RejectedFile {
     ///
     /// If `row.reason` is `None`, the cluster has forgotten whether it rejected the row. In that case, this method copies the row's rejection from
     /// the output of the previous import. If that output has no such rejection, nothing is written.
-    pub(crate) fn write(&mut self, row: &RejectedRow) -> Result<(), Failure> {
+    pub(crate) fn write(&mut self, row: &RejectedRow) -> Result<(), CliError> {
         let Some((code, detail)) = &row.reason else {
             let known = self.known.as_mut().and_then(|known| known.take(row.number, row.line, &row.cells));
             let Some(known) = known else { return Ok(()) };
@@ -164,7 +164,7 @@ impl RejectedFile {
     }
 
     /// Preserves the previous import's rejections when this import stops early: copies those after row number `answered` to the new file.
-    pub(crate) fn keep_rest(&mut self, source: &Source, answered: u64) -> Result<(), Failure> {
+    pub(crate) fn keep_rest(&mut self, source: &Source, answered: u64) -> Result<(), CliError> {
         if self.writer.is_none() || self.known.is_none() {
             return Ok(());
         }
@@ -181,17 +181,17 @@ impl RejectedFile {
     }
 
     /// Flushes the file of rejected rows, and lets it replace the previous import's file. Returns its path, or `None` if no file was written.
-    pub(crate) fn finish(mut self) -> Result<Option<PathBuf>, Failure> {
+    pub(crate) fn finish(mut self) -> Result<Option<PathBuf>, CliError> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         let written = writer.flush().and_then(|()| match &self.replaces {
             Some((new, existing)) => std::fs::rename(new, existing),
             None => Ok(()),
         });
-        written.map_err(|error| Failure::file(&self.path, "write", &error))?;
+        written.map_err(|error| CliError::file(&self.path, "write", &error))?;
         Ok(Some(self.path))
     }
 
-    fn open(&mut self) -> Result<(), Failure> {
+    fn open(&mut self) -> Result<(), CliError> {
         if self.writer.is_some() {
             return Ok(());
         }
@@ -206,9 +206,9 @@ impl RejectedFile {
                     self.path.display()
                 ));
                 self.known = KnownRows::open(&self.path);
-                self.create().map_err(|error| Failure::file(&self.path, "write", &error))?
+                self.create().map_err(|error| CliError::file(&self.path, "write", &error))?
             }
-            Err(error) => return Err(Failure::file(&self.path, "write", &error)),
+            Err(error) => return Err(CliError::file(&self.path, "write", &error)),
         };
         self.writer = Some(csv::Writer::from_writer(file));
         let columns = std::mem::take(&mut self.columns);
@@ -229,10 +229,10 @@ impl RejectedFile {
         Ok(file)
     }
 
-    fn record<'a>(&mut self, cells: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
+    fn record<'a>(&mut self, cells: impl Iterator<Item = &'a str>) -> Result<(), CliError> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         writer.write_record(cells).map_err(|error| {
-            Failure::new(Exit::Error, format!("cannot write {}: {error}", self.path.display()))
+            CliError::new(Exit::Error, format!("cannot write {}: {error}", self.path.display()))
         })
     }
 }

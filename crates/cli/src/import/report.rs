@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::import::progress::rate;
 use crate::output::{Output, number};
 
@@ -74,7 +74,7 @@ impl Report {
         self.rows_per_s = rate(self.counts.rows(), time);
     }
 
-    pub(crate) fn write(&self, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) fn write(&self, output: &mut Output) -> Result<(), CliError> {
         if !output.is_table() {
             return output.value(self);
         }
@@ -105,7 +105,7 @@ impl Report {
 }
 
 impl DryReport {
-    pub(crate) fn write(&self, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) fn write(&self, output: &mut Output) -> Result<(), CliError> {
         if !output.is_table() {
             return output.value(self);
         }

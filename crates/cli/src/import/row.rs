@@ -22,14 +22,14 @@ pub(crate) struct Row {
 
 /// The instance id, event, target state and data from one row of the imported file, before validation.
 #[derive(Default, Debug)]
-pub(crate) struct Parts {
+pub(crate) struct RowFields {
     pub(crate) id: String,
     pub(crate) event: String,
     pub(crate) to: String,
     pub(crate) data: Map<String, Value>,
 }
 
-impl Parts {
+impl RowFields {
     /// Validates the cells of one row of the imported file. Returns the instance id and the proposal that the row describes.
     ///
     /// # Errors
@@ -75,7 +75,7 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use super::Parts;
+    use super::RowFields;
 
     #[test]
     fn the_size_of_the_data_is_that_of_its_json() {
@@ -83,7 +83,7 @@ mod tests {
             let data = [("k".to_owned(), text.repeat(quorate_machine::MAX_DATA_BYTES / 6).into())]
                 .into_iter()
                 .collect();
-            Parts { id: "a".to_owned(), event: "go".to_owned(), to: String::new(), data }.check().is_ok()
+            RowFields { id: "a".to_owned(), event: "go".to_owned(), to: String::new(), data }.check().is_ok()
         };
         assert!(fits("x") && !fits("\u{1}"));
     }

@@ -16,7 +16,7 @@ use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, RejectedRow};
@@ -29,13 +29,13 @@ use crate::import::window::Window;
 /// A batch takes no more rows when it has this size, in bytes (see `Row::weight`).
 const MAX_BATCH_BYTES: usize = 2 << 20;
 /// The interval between two updates of the progress.
-const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state of the second pass of an import, which proposes the rows.
 pub(crate) struct Runner<'a> {
     session: Arc<Session>,
     /// The commit index at the start of this import. A reply with a log index at or below it is a stored reply from an earlier import.
-    begun_at: u64,
+    start_index: u64,
     max_inflight: usize,
     counts: &'a mut Counts,
     rejected: &'a mut RejectedFile,
@@ -45,32 +45,32 @@ pub(crate) struct Runner<'a> {
     /// map while one of its rows is in `ready` or in flight.
     ///
     /// Invariant: the map has at most `max_inflight` ids.
-    lanes: HashMap<String, VecDeque<Row>>,
+    queues: HashMap<String, VecDeque<Row>>,
     /// The rows for the next batch: at most one of each id.
     ready: VecDeque<Row>,
-    running: JoinSet<Result<AnsweredBatch, Failure>>,
+    running: JoinSet<Result<CompletedBatch, CliError>>,
 }
 
 /// The rows of an answered batch and their outcomes, in the same order; see [`Session::answer`].
-type AnsweredBatch = (Vec<Row>, Vec<Option<Outcome>>);
+type CompletedBatch = (Vec<Row>, Vec<Option<Outcome>>);
 
 impl<'a> Runner<'a> {
     pub(crate) fn new(
         session: Arc<Session>,
-        begun_at: u64,
+        start_index: u64,
         max_inflight: usize,
         counts: &'a mut Counts,
         rejected: &'a mut RejectedFile,
     ) -> Runner<'a> {
         Runner {
             session,
-            begun_at,
+            start_index,
             max_inflight,
             counts,
             rejected,
             window: Window::new(),
             known: KnownIds::new(),
-            lanes: HashMap::new(),
+            queues: HashMap::new(),
             ready: VecDeque::new(),
             running: JoinSet::new(),
         }
@@ -80,13 +80,13 @@ impl<'a> Runner<'a> {
     ///
     /// # Errors
     /// Returns the first failure immediately, even if other rows are still in flight. A repeated import sends those rows again.
-    pub(crate) async fn run(&mut self, source: &Source, progress: &mut Progress) -> Result<(), Failure> {
+    pub(crate) async fn run(&mut self, source: &Source, progress: &mut Progress) -> Result<(), CliError> {
         let mut rows = source.rows()?;
-        let mut tick = tokio::time::interval(PROGRESS_EVERY);
+        let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
         loop {
             while !self.window.is_full()
-                && self.lanes.len() < self.max_inflight
+                && self.queues.len() < self.max_inflight
                 && let Some(row) = rows.next_row()?
             {
                 self.admit(row);
@@ -95,16 +95,16 @@ impl<'a> Runner<'a> {
             tokio::select! {
                 done = self.running.join_next() => {
                     let Some(done) = done else { return Ok(()) };
-                    let done = done.map_err(|error| Failure::new(Exit::Error, format!("a bug: {error}")))?;
+                    let done = done.map_err(|error| CliError::new(Exit::Error, format!("a bug: {error}")))?;
                     let (rows, outcomes) = done.map_err(|failure| match failure.exit == Exit::Unavailable && !self.running.is_empty() {
                         // Another batch is still in flight and may be applied.
-                        true => Failure { exit: Exit::Unknown, ..failure },
+                        true => CliError { exit: Exit::Unknown, ..failure },
                         false => failure,
                     })?;
                     rows.into_iter().zip(outcomes).try_for_each(|(row, outcome)| self.settle(row, outcome))?;
                 }
-                _ = tick.tick() => progress.answered(self.counts.rows(), self.session.pulse.stalled()),
-                _ = &mut interrupted => return Err(Failure::new(Exit::Error, "interrupted")),
+                _ = tick.tick() => progress.answered(self.counts.rows(), self.session.watchdog.stalled()),
+                _ = &mut interrupted => return Err(CliError::new(Exit::Error, "interrupted")),
             }
         }
     }
@@ -118,10 +118,10 @@ impl<'a> Runner<'a> {
     fn admit(&mut self, mut row: Row) {
         self.window.admit(row.weight());
         row.creates = self.known.insert(&row.id);
-        match self.lanes.get_mut(&row.id) {
-            Some(lane) => lane.push_back(row),
+        match self.queues.get_mut(&row.id) {
+            Some(queue) => queue.push_back(row),
             None => {
-                self.lanes.insert(row.id.clone(), VecDeque::new());
+                self.queues.insert(row.id.clone(), VecDeque::new());
                 self.ready.push_back(row);
             }
         }
@@ -153,22 +153,24 @@ impl<'a> Runner<'a> {
     }
 
     /// Records the outcome of a request for one row of the imported file. Then queues the next request for the same instance, if there is one.
-    fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), Failure> {
-        let lane = self.lanes.get_mut(&row.id).expect("each row in flight has a lane");
+    fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), CliError> {
+        let queue = self.queues.get_mut(&row.id).expect("each row in flight has a lane");
         let is_refused =
             matches!(&outcome, Some(Outcome::Rejected(why)) if why.code != RejectionCode::AlreadyExists);
         if std::mem::take(&mut row.creates) && !is_refused {
             // A repeated import gets the stored reply `Created` again. Count the instance as new only if it was created after this import began.
             match outcome {
-                Some(Outcome::Created(created)) if created.index > self.begun_at => self.counts.created += 1,
+                Some(Outcome::Created(created)) if created.index > self.start_index => {
+                    self.counts.created += 1
+                }
                 Some(_) | None => self.counts.existed += 1,
             }
             self.ready.push_back(row);
             return Ok(());
         }
-        match lane.pop_front() {
+        match queue.pop_front() {
             Some(next) => self.ready.push_back(next),
-            None => drop(self.lanes.remove(&row.id)),
+            None => drop(self.queues.remove(&row.id)),
         }
         let (Row { number, line, cells, .. }, is_forgotten) = (row, outcome.is_none());
         let reason = self.count(outcome)?;
@@ -177,7 +179,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Adds the outcome of one imported row to `counts`. If the cluster rejected the row, returns the reason.
-    fn count(&mut self, outcome: Option<Outcome>) -> Result<Option<(&'static str, String)>, Failure> {
+    fn count(&mut self, outcome: Option<Outcome>) -> Result<Option<(&'static str, String)>, CliError> {
         let counts = &mut *self.counts;
         let (count, index, reason) = match outcome {
             None => (&mut counts.answered_earlier, None, None),
@@ -189,11 +191,11 @@ impl<'a> Runner<'a> {
                 (&mut counts.rejected, rejection.index, Some((code, rejection.detail)))
             }
             Some(Outcome::Created(_)) => {
-                return Err(Failure::new(Exit::Error, "the cluster answered a proposal with a creation"));
+                return Err(CliError::new(Exit::Error, "the cluster answered a proposal with a creation"));
             }
         };
         *count += 1;
-        counts.answered_before += u64::from(index.is_some_and(|index| index <= self.begun_at));
+        counts.answered_before += u64::from(index.is_some_and(|index| index <= self.start_index));
         Ok(reason)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::source::Source;
@@ -28,7 +28,7 @@ pub(crate) struct Scan {
 }
 
 /// Reads the whole file to be imported. Checks and counts its rows, and computes the session id.
-pub(crate) fn scan(source: &Source, machine: &str, progress: &mut Progress) -> Result<Scan, Failure> {
+pub(crate) fn scan(source: &Source, machine: &str, progress: &mut Progress) -> Result<Scan, CliError> {
     let mut rows = source.rows()?;
     let mut known = KnownIds::new();
     let mut found = Scan {

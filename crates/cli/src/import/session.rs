@@ -13,7 +13,7 @@ use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{Client, ClientError};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::import::row::Row;
 
 /// The pause before a failed call is repeated.
@@ -27,17 +27,17 @@ pub(crate) struct Session {
     pub(crate) client: Client,
     pub(crate) machine: String,
     pub(crate) id: u128,
-    pub(crate) pulse: Pulse,
+    pub(crate) watchdog: Watchdog,
 }
 
 /// The time of the last answer of the cluster.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct Watchdog {
     started: Instant,
     /// The time of the last answer of the cluster, in milliseconds after `started`.
-    last_answer_ms: AtomicU64,
+    last_response_ms: AtomicU64,
     /// The import fails after this time without any answer.
-    patience: Duration,
+    timeout: Duration,
     /// Whether any row of this run was applied or may have been. From then on, the import never reports that nothing happened.
     maybe_applied: AtomicBool,
 }
@@ -60,7 +60,7 @@ impl Session {
         &self,
         rows: &[Row],
         mut lines: Vec<Mutation>,
-    ) -> Result<Vec<Option<Outcome>>, Failure> {
+    ) -> Result<Vec<Option<Outcome>>, CliError> {
         let mut outcomes = vec![None; lines.len()];
         let mut places: Vec<usize> = (0..lines.len()).collect();
         loop {
@@ -70,27 +70,27 @@ impl Session {
                 let is_refused = |answer: &BatchAnswer| matches!(answer, BatchAnswer::Problem(problem) if problem.applied == WasApplied::No);
                 let refused = result.as_ref().map_or_else(
                     |error| error.applied() == WasApplied::No,
-                    |answers| answers.iter().all(is_refused),
+                    |responses| responses.iter().all(is_refused),
                 );
-                self.pulse.maybe_applied.fetch_or(!refused, Ordering::Relaxed);
+                self.watchdog.maybe_applied.fetch_or(!refused, Ordering::Relaxed);
                 result
             };
-            let answers = self.insist(propose).await?;
-            let answers = answers.ok_or_else(|| {
-                Failure::new(
+            let responses = self.send_with_retry(propose).await?;
+            let responses = responses.ok_or_else(|| {
+                CliError::new(
                     Exit::Error,
                     "unexpected reply to a batch: the session or its answers have expired",
                 )
             })?;
-            if answers.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
-                self.pulse.beat();
+            if responses.iter().any(|answer| matches!(answer, BatchAnswer::Outcome(_))) {
+                self.watchdog.reset();
             }
             let mut again = Vec::new();
-            for ((answer, line), place) in answers.into_iter().zip(lines).zip(places) {
+            for ((answer, line), place) in responses.into_iter().zip(lines).zip(places) {
                 match answer {
                     BatchAnswer::Outcome(outcome) => outcomes[place] = Some(outcome),
                     BatchAnswer::Problem(problem) => {
-                        if self.must_repeat(problem.into(), Some(rows[place].line))? {
+                        if self.should_retry(problem.into(), Some(rows[place].line))? {
                             again.push((line, place));
                         }
                     }
@@ -105,11 +105,12 @@ impl Session {
     }
 
     /// The newest definition of the machine.
-    pub(crate) async fn definition(&self) -> Result<MachineDefinition, Failure> {
-        let asked = self.insist(|client| async move { client.machine(&self.machine, None).await }).await?;
-        self.pulse.beat();
+    pub(crate) async fn definition(&self) -> Result<MachineDefinition, CliError> {
+        let asked =
+            self.send_with_retry(|client| async move { client.machine(&self.machine, None).await }).await?;
+        self.watchdog.reset();
         asked.ok_or_else(|| {
-            Failure::new(
+            CliError::new(
                 Exit::Error,
                 "unexpected reply when reading the definition: the session or its answers have expired",
             )
@@ -123,12 +124,12 @@ impl Session {
     }
 
     /// Opens the session. If it is open already, nothing changes.
-    pub(crate) async fn open(&self) -> Result<(), Failure> {
-        let opened = self.insist(|client| async move { client.open_session(self.id).await }).await?;
-        self.pulse.beat();
+    pub(crate) async fn open(&self) -> Result<(), CliError> {
+        let opened = self.send_with_retry(|client| async move { client.open_session(self.id).await }).await?;
+        self.watchdog.reset();
         opened.map(|_| ()).ok_or_else(|| {
             let what = "the cluster no longer keeps its answers to an earlier import of this file, so it is unknown which rows were applied";
-            Failure::new(Exit::Unknown, what).hint("check which instances exist and their states, and import a file of the rows that are missing")
+            CliError::new(Exit::Unknown, what).hint("check which instances exist and their states, and import a file of the rows that are missing")
         })
     }
 
@@ -142,18 +143,18 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the cluster refuses the call. Also fails if no request of this import has received a reply for the length of the import's timeout.
-    async fn insist<T, F>(&self, call: impl Fn(Client) -> F) -> Result<Option<T>, Failure>
+    async fn send_with_retry<T, F>(&self, call: impl Fn(Client) -> F) -> Result<Option<T>, CliError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
         loop {
             // A call to a node that hangs must not outlast the timeout of the whole import.
-            let call_timeout = self.pulse.time_left().max(MIN_CALL_TIME);
+            let call_timeout = self.watchdog.time_left().max(MIN_CALL_TIME);
             let error = match call(self.client.within(call_timeout)).await {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(error) => error,
             };
-            if !self.must_repeat(error, None)? {
+            if !self.should_retry(error, None)? {
                 return Ok(None);
             }
             tokio::time::sleep(PAUSE).await;
@@ -162,63 +163,63 @@ impl Session {
 
     /// Whether a request must be sent again after `error`. Returns false if the cluster no longer stores the reply to the request. `line` is the line
     /// number in the imported file, used in error messages.
-    fn must_repeat(&self, error: ClientError, line: Option<u64>) -> Result<bool, Failure> {
+    fn should_retry(&self, error: ClientError, line: Option<u64>) -> Result<bool, CliError> {
         match &error {
             ClientError::Refused { problem, .. } if problem.code == ProblemCode::RequestIdExpired => {
-                self.pulse.beat();
+                self.watchdog.reset();
                 Ok(false)
             }
             ClientError::NotAccepted { .. } | ClientError::Unknown { .. } => {
-                self.pulse.miss(&error).map(|()| true)
+                self.watchdog.miss(&error).map(|()| true)
             }
             ClientError::Invalid(_) | ClientError::Refused { .. } | ClientError::Malformed { .. } => {
-                let failure = Failure::from(error);
+                let failure = CliError::from(error);
                 let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-                Err(Failure { what: format!("{place}{}", failure.what), ..failure })
+                Err(CliError { message: format!("{place}{}", failure.message), ..failure })
             }
         }
     }
 }
 
-impl Pulse {
-    pub(crate) fn new(patience: Duration) -> Pulse {
-        Pulse {
+impl Watchdog {
+    pub(crate) fn new(timeout: Duration) -> Watchdog {
+        Watchdog {
             started: Instant::now(),
-            last_answer_ms: AtomicU64::new(0),
-            patience,
+            last_response_ms: AtomicU64::new(0),
+            timeout,
             maybe_applied: AtomicBool::new(false),
         }
     }
 
     /// Returns the time since the cluster's last answer, if it is at least two seconds.
     pub(crate) fn stalled(&self) -> Option<Duration> {
-        Some(self.since_answer()).filter(|time| *time >= Duration::from_secs(2))
+        Some(self.since_response()).filter(|time| *time >= Duration::from_secs(2))
     }
 
-    fn beat(&self) {
+    fn reset(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.last_answer_ms.fetch_max(now, Ordering::Relaxed);
+        self.last_response_ms.fetch_max(now, Ordering::Relaxed);
     }
 
-    fn miss(&self, error: &ClientError) -> Result<(), Failure> {
-        let time = self.since_answer();
-        if time >= self.patience {
+    fn miss(&self, error: &ClientError) -> Result<(), CliError> {
+        let time = self.since_response();
+        if time >= self.timeout {
             let what = format!("no answer for {} s: {error}", time.as_secs());
             // Repeating the import is safe in both cases, because it uses the same request ids.
             let unknown =
                 error.applied() == WasApplied::Unknown || self.maybe_applied.load(Ordering::Relaxed);
             let exit = if unknown { Exit::Unknown } else { Exit::Unavailable };
-            return Err(Failure::new(exit, what));
+            return Err(CliError::new(exit, what));
         }
         Ok(())
     }
 
     fn time_left(&self) -> Duration {
-        self.patience.saturating_sub(self.since_answer())
+        self.timeout.saturating_sub(self.since_response())
     }
 
-    fn since_answer(&self) -> Duration {
-        let last = Duration::from_millis(self.last_answer_ms.load(Ordering::Relaxed));
+    fn since_response(&self) -> Duration {
+        let last = Duration::from_millis(self.last_response_ms.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(last)
     }
 }
@@ -235,8 +236,8 @@ mod tests {
     async fn import(
         first: &'static str,
         later: &'static str,
-        patience: Duration,
-    ) -> Result<Vec<Option<Outcome>>, Failure> {
+        timeout: Duration,
+    ) -> Result<Vec<Option<Outcome>>, CliError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
         tokio::spawn(async move {
@@ -253,7 +254,7 @@ mod tests {
         });
         let retry = RetryPolicy::never();
         let client = Client::new(ClientConfig { retry, ..ClientConfig::new(vec![endpoint]) }).unwrap();
-        let session = Session { client, machine: "m".to_owned(), id: 1, pulse: Pulse::new(patience) };
+        let session = Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
         let (id, propose) = ("a".to_owned(), Propose::default());
         let row = Row { number: 1, line: 1, id, creates: true, propose, cells: Vec::new() };
         let lines = vec![session.creation(&row, 0); 2];

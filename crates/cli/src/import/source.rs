@@ -13,13 +13,13 @@ use ring::digest::{Context, SHA256};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::error::Failure;
-use crate::import::row::{Parts, Row};
+use crate::error::CliError;
+use crate::import::row::{Row, RowFields};
 
 /// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the file into one cell.
 pub(crate) const MAX_ROW_BYTES: u64 = 1024 * 1024;
 /// The initial capacity of the buffer for a row, in bytes.
-const ROW_BYTES_ORDINARY: usize = 256;
+const TYPICAL_ROW_BYTES: usize = 256;
 /// The size of a read from the file, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 
@@ -42,12 +42,12 @@ pub(crate) struct Rows {
 }
 
 enum Reader {
-    Csv(csv::Reader<Metered>),
-    Jsonl { reader: BufReader<Metered>, line: u64 },
+    Csv(csv::Reader<MeteredFile>),
+    Jsonl { reader: BufReader<MeteredFile>, line: u64 },
 }
 
 /// A file reader that counts and hashes the bytes and limits the size of a row.
-struct Metered {
+struct MeteredFile {
     file: File,
     hash: Context,
     bytes: u64,
@@ -71,11 +71,11 @@ struct JsonRow {
 
 impl Source {
     /// Checks that `path` is a regular file, and determines its format from the extension. Does not read the file.
-    pub(crate) fn open(path: &Path) -> Result<Source, Failure> {
-        let metadata = std::fs::metadata(path).map_err(|error| Failure::file(path, "read", &error))?;
+    pub(crate) fn open(path: &Path) -> Result<Source, CliError> {
+        let metadata = std::fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
         if !metadata.is_file() {
             let what = format!("{} is not a regular file: an import reads it twice", path.display());
-            return Err(Failure::usage(what).hint("save the rows to a file first"));
+            return Err(CliError::usage(what).hint("save the rows to a file first"));
         }
         let ending = path.extension().map(|ending| ending.to_string_lossy().to_ascii_lowercase());
         let is_jsonl = match ending.as_deref() {
@@ -83,7 +83,7 @@ impl Source {
             Some("jsonl" | "ndjson") => true,
             Some(_) | None => {
                 let what = format!("{}: cannot tell the format from the file name", path.display());
-                return Err(Failure::usage(what).hint("name it .csv or .jsonl"));
+                return Err(CliError::usage(what).hint("name it .csv or .jsonl"));
             }
         };
         let modified = metadata.modified().ok();
@@ -91,10 +91,15 @@ impl Source {
     }
 
     /// Opens the file to import, and returns a reader that starts at the first row.
-    pub(crate) fn rows(&self) -> Result<Rows, Failure> {
-        let file = File::open(&self.path).map_err(|error| Failure::file(&self.path, "read", &error))?;
-        let metered =
-            Metered { file, hash: Context::new(&SHA256), bytes: 0, last_byte: 0, since_row: Cell::new(0) };
+    pub(crate) fn rows(&self) -> Result<Rows, CliError> {
+        let file = File::open(&self.path).map_err(|error| CliError::file(&self.path, "read", &error))?;
+        let metered = MeteredFile {
+            file,
+            hash: Context::new(&SHA256),
+            bytes: 0,
+            last_byte: 0,
+            since_row: Cell::new(0),
+        };
         let path = self.path.clone();
         if self.is_jsonl {
             let reader = Reader::Jsonl { reader: BufReader::with_capacity(BUFFER_BYTES, metered), line: 0 };
@@ -121,7 +126,7 @@ impl Source {
 
 impl Rows {
     /// The next row, or `None` at the end.
-    pub(crate) fn next_row(&mut self) -> Result<Option<Row>, Failure> {
+    pub(crate) fn next_row(&mut self) -> Result<Option<Row>, CliError> {
         let read = match &mut self.reader {
             Reader::Csv(csv) => next_csv(&self.path, csv, &self.columns)?,
             Reader::Jsonl { reader, line } => next_jsonl(&self.path, reader, line)?,
@@ -150,7 +155,7 @@ impl Rows {
     }
 }
 
-impl Read for Metered {
+impl Read for MeteredFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.since_row.get() > MAX_ROW_BYTES {
             let why = format!("one row is longer than {MAX_ROW_BYTES} bytes: is a quote not closed?");
@@ -166,12 +171,12 @@ impl Read for Metered {
 }
 
 /// A row that was read: its line number, its cells by column, and its cells in the order of the file. `None` at the end of the file.
-type Found = Option<(u64, Parts, Vec<String>)>;
+type Found = Option<(u64, RowFields, Vec<String>)>;
 
-fn header(path: &Path, csv: &mut csv::Reader<Metered>) -> Result<Vec<String>, Failure> {
+fn header(path: &Path, csv: &mut csv::Reader<MeteredFile>) -> Result<Vec<String>, CliError> {
     let Some((_, columns)) = cells(path, csv, &[])? else {
         let what = format!("{} is empty: the first line names the columns", path.display());
-        return Err(Failure::new(Exit::Error, what));
+        return Err(CliError::new(Exit::Error, what));
     };
     let found = columns.join(", ");
     let has = |name: &str| columns.iter().any(|column| column == name);
@@ -193,13 +198,13 @@ fn header(path: &Path, csv: &mut csv::Reader<Metered>) -> Result<Vec<String>, Fa
     Ok(columns)
 }
 
-fn next_csv(path: &Path, csv: &mut csv::Reader<Metered>, columns: &[String]) -> Result<Found, Failure> {
+fn next_csv(path: &Path, csv: &mut csv::Reader<MeteredFile>, columns: &[String]) -> Result<Found, CliError> {
     let Some((line, cells)) = cells(path, csv, columns)? else { return Ok(None) };
     if cells.len() != columns.len() {
         let why = format!("the row has {} columns, the header has {}", cells.len(), columns.len());
         return Err(wrong(path, line, &why));
     }
-    let mut parts = Parts::default();
+    let mut parts = RowFields::default();
     for (column, cell) in columns.iter().zip(&cells) {
         match column.as_str() {
             "id" => parts.id.clone_from(cell),
@@ -216,10 +221,10 @@ fn next_csv(path: &Path, csv: &mut csv::Reader<Metered>, columns: &[String]) -> 
 /// The next CSV record and the number of its first line. Blank lines are skipped.
 fn cells(
     path: &Path,
-    csv: &mut csv::Reader<Metered>,
+    csv: &mut csv::Reader<MeteredFile>,
     columns: &[String],
-) -> Result<Option<(u64, Vec<String>)>, Failure> {
-    let mut record = csv::ByteRecord::with_capacity(ROW_BYTES_ORDINARY, columns.len());
+) -> Result<Option<(u64, Vec<String>)>, CliError> {
+    let mut record = csv::ByteRecord::with_capacity(TYPICAL_ROW_BYTES, columns.len());
     loop {
         let before = csv.position().line();
         let more = csv.read_byte_record(&mut record).map_err(|error| read_failure(path, before, error))?;
@@ -248,7 +253,7 @@ fn cells(
 
 /// Returns the number of the line on which `record` starts, by counting back from the reader's current line.
 /// The record's own position from the `csv` crate is not used, because it is wrong after blank lines.
-fn first_line(csv: &csv::Reader<Metered>, record: &csv::ByteRecord) -> u64 {
+fn first_line(csv: &csv::Reader<MeteredFile>, record: &csv::ByteRecord) -> u64 {
     let inner = record.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
     let file = csv.get_ref();
     // The last line of a file may have no line feed.
@@ -256,11 +261,11 @@ fn first_line(csv: &csv::Reader<Metered>, record: &csv::ByteRecord) -> u64 {
     csv.position().line().saturating_sub(inner + u64::from(ended))
 }
 
-fn read_failure(path: &Path, line: u64, error: csv::Error) -> Failure {
+fn read_failure(path: &Path, line: u64, error: csv::Error) -> CliError {
     let text = error.to_string();
     match error.into_kind() {
         csv::ErrorKind::Io(error) if error.kind() != io::ErrorKind::InvalidData => {
-            Failure::file(path, "read", &error)
+            CliError::file(path, "read", &error)
         }
         csv::ErrorKind::Io(error) => wrong(path, line, &error.to_string()),
         csv::ErrorKind::Utf8 { .. }
@@ -272,11 +277,11 @@ fn read_failure(path: &Path, line: u64, error: csv::Error) -> Failure {
     }
 }
 
-fn next_jsonl(path: &Path, reader: &mut BufReader<Metered>, line: &mut u64) -> Result<Found, Failure> {
+fn next_jsonl(path: &Path, reader: &mut BufReader<MeteredFile>, line: &mut u64) -> Result<Found, CliError> {
     loop {
         let mut bytes = Vec::new();
         let mut bounded = reader.by_ref().take(MAX_ROW_BYTES + 1);
-        bounded.read_until(b'\n', &mut bytes).map_err(|error| Failure::file(path, "read", &error))?;
+        bounded.read_until(b'\n', &mut bytes).map_err(|error| CliError::file(path, "read", &error))?;
         reader.get_ref().since_row.set(0);
         if bytes.is_empty() {
             return Ok(None);
@@ -296,7 +301,7 @@ fn next_jsonl(path: &Path, reader: &mut BufReader<Metered>, line: &mut u64) -> R
         let data =
             if row.data.is_empty() { String::new() } else { Value::Object(row.data.clone()).to_string() };
         let cells = vec![row.id.clone(), row.event.clone(), row.to.clone(), data];
-        let parts = Parts { id: row.id, event: row.event, to: row.to, data: row.data };
+        let parts = RowFields { id: row.id, event: row.event, to: row.to, data: row.data };
         return Ok(Some((*line, parts, cells)));
     }
 }
@@ -308,6 +313,6 @@ fn message(error: &serde_json::Error) -> String {
     format!("{text} (column {})", error.column())
 }
 
-fn wrong(path: &Path, line: u64, why: &str) -> Failure {
-    Failure::new(Exit::Error, format!("{}: line {line}: {why}", path.display()))
+fn wrong(path: &Path, line: u64, why: &str) -> CliError {
+    CliError::new(Exit::Error, format!("{}: line {line}: {why}", path.display()))
 }

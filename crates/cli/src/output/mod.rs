@@ -13,7 +13,7 @@ use quorate_api::meaning::Exit;
 use quorate_api::text::{plain_json, plain_lines};
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::table::Columns;
 
 /// The format of the results on stdout.
@@ -54,7 +54,7 @@ impl Output {
     }
 
     /// Writes `text` and a line feed to stdout. The text may have several lines.
-    pub(crate) fn line(&mut self, text: &str) -> Result<(), Failure> {
+    pub(crate) fn line(&mut self, text: &str) -> Result<(), CliError> {
         if self.closed {
             return Ok(());
         }
@@ -65,23 +65,23 @@ impl Output {
                 self.closed = true;
                 Ok(())
             }
-            Err(error) => Err(Failure::new(Exit::Error, format!("cannot write to stdout: {error}"))),
+            Err(error) => Err(CliError::new(Exit::Error, format!("cannot write to stdout: {error}"))),
         }
     }
 
     /// A value as JSON: indented for `json`, on one line for `jsonl`.
-    pub(crate) fn value<T: Serialize>(&mut self, value: &T) -> Result<(), Failure> {
+    pub(crate) fn value<T: Serialize>(&mut self, value: &T) -> Result<(), CliError> {
         let text = match self.format {
             OutputFormat::Table | OutputFormat::Json => serde_json::to_string_pretty(value),
             OutputFormat::Jsonl => serde_json::to_string(value),
         };
         let text =
-            text.map_err(|error| Failure::new(Exit::Error, format!("cannot write as JSON: {error}")))?;
+            text.map_err(|error| CliError::new(Exit::Error, format!("cannot write as JSON: {error}")))?;
         self.line(&plain_json(text))
     }
 
     /// A table with a header.
-    pub(crate) fn table(&mut self, head: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
+    pub(crate) fn table(&mut self, head: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliError> {
         self.page(&mut Columns::default(), head, rows)
     }
 
@@ -91,7 +91,7 @@ impl Output {
         columns: &mut Columns,
         head: &[&str],
         rows: Vec<Vec<String>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         let lines = table::lines(columns, head, rows, self.line_width);
         if lines.is_empty() { Ok(()) } else { self.line(&lines.join("\n")) }
     }
@@ -102,7 +102,7 @@ impl Output {
     }
 
     /// Clears the terminal and prints `text`. If the output is not a terminal, this only prints `text`.
-    pub(crate) fn screen(&mut self, text: &str) -> Result<(), Failure> {
+    pub(crate) fn screen(&mut self, text: &str) -> Result<(), CliError> {
         if self.line_width.is_some() {
             // Move the cursor to the top left corner, and clear the terminal.
             let _ = write!(io::stdout(), "\x1b[H\x1b[J");
@@ -112,7 +112,7 @@ impl Output {
 }
 
 /// A timestamp of the log, in UTC.
-pub(crate) fn moment(time_ms: u64) -> String {
+pub(crate) fn timestamp(time_ms: u64) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(time_ms));
     // RFC 3339 has no years after 9999. A timestamp from a broken clock is shown as a number.
     match time.filter(|_| time_ms < 253_402_300_800_000) {
@@ -127,7 +127,7 @@ pub(crate) fn entry(term: u64, index: u64) -> String {
 }
 
 /// A number with its noun, as in `1 row` and `1,234 rows`.
-pub(crate) fn counted(value: u64, one: &str, several: &str) -> String {
+pub(crate) fn pluralize(value: u64, one: &str, several: &str) -> String {
     format!("{} {}", number(value), if value == 1 { one } else { several })
 }
 

@@ -6,7 +6,7 @@ use quorate_api::instance::{InstanceSummary, ListPage};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::OutputFormat;
 use crate::output::table::Columns;
 
@@ -31,8 +31,8 @@ pub(crate) async fn show<P: Page>(
     first: Option<P::Next>,
     head: &[&str],
     row: impl Fn(&P::Row) -> Vec<String>,
-    request: impl AsyncFn(&Context, u32, Option<P::Next>) -> Result<P, Failure>,
-) -> Result<Option<P::Next>, Failure> {
+    request: impl AsyncFn(&Context, u32, Option<P::Next>) -> Result<P, CliError>,
+) -> Result<Option<P::Next>, CliError> {
     let mut left = limit.unwrap_or(u64::MAX);
     let mut next = first;
     let mut columns = Columns::default();

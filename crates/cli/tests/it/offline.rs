@@ -159,7 +159,9 @@ fn without_a_listener_it_ends_with_6_and_says_what_to_do() {
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
     let told = format!("err:no listener at {address} (connection refused)");
-    for verb in [&["machine", "list"][..], &["get", "a/b"], &["propose", "a/b", "start"], &["cluster", "status"]] {
+    for verb in
+        [&["machine", "list"][..], &["get", "a/b"], &["propose", "a/b", "start"], &["cluster", "status"]]
+    {
         let arguments = [&["--endpoint", &address], verb].concat();
         let run = quorate(&arguments);
         run.check(6, &[&told, "err:is `quorate dev`", "err:QUORATE_ENDPOINTS"]);

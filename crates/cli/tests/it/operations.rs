@@ -184,7 +184,10 @@ fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node()
     );
     let text = diagnosed(|why| first.run(why), &["no_leader", "rejected", "two_voters"]);
     assert!(text.contains("wrong cluster"), "{text}");
-    eventually(|| with(&stranger.api, &["doctor"]), |run| run.stdout.contains("belong to 2 different clusters"));
+    eventually(
+        || with(&stranger.api, &["doctor"]),
+        |run| run.stdout.contains("belong to 2 different clusters"),
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use quorate_api::meaning::Exit;
 use quorate_tls::Holder;
 use quorate_tls::issue::{Authority, from_now};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::stderr::note;
 
@@ -47,7 +47,7 @@ pub(crate) enum CertCommand {
     },
 }
 
-pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, CliError> {
     match command {
         CertCommand::Init { domain, dir } => {
             Authority::create(&dir, &domain)?;
@@ -85,7 +85,7 @@ pub(crate) fn issue(
     hosts: &[String],
     days: u32,
     dir: &Path,
-) -> Result<PathBuf, Failure> {
+) -> Result<PathBuf, CliError> {
     let directory = dir.join(holder.to_string().replace(' ', "-"));
     check_renewal(dir, &directory)?;
     authority.issue(
@@ -98,21 +98,21 @@ pub(crate) fn issue(
 }
 
 /// Refuses to replace the files in `directory` unless they come from the CA in `dir`. Only such files can be issued again.
-fn check_renewal(dir: &Path, directory: &Path) -> Result<(), Failure> {
+fn check_renewal(dir: &Path, directory: &Path) -> Result<(), CliError> {
     let ca = |directory: &Path| std::fs::read_to_string(directory.join("ca.crt")).ok();
     let is_empty = ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| !directory.join(file).exists());
     if is_empty || ca(dir).zip(ca(directory)).is_some_and(|(own, found)| own.contains(found.trim())) {
         return Ok(());
     }
     let what = format!("{} holds files of another CA, which would be overwritten", directory.display());
-    Err(Failure::new(Exit::Error, what).hint("move that directory away, or choose another one with --dir"))
+    Err(CliError::new(Exit::Error, what).hint("move that directory away, or choose another one with --dir"))
 }
 
 /// Reads `ID` or `ID=HOST,HOST`.
-fn node(text: &str) -> Result<(u64, Vec<String>), Failure> {
+fn node(text: &str) -> Result<(u64, Vec<String>), CliError> {
     let (id, hosts) = text.split_once('=').unwrap_or((text, ""));
     let Some(id) = id.parse().ok().filter(|id| *id > 0) else {
-        return Err(Failure::usage(format!("`{text}` names no node: write ID=HOST, as in 1=10.0.0.1")));
+        return Err(CliError::usage(format!("`{text}` names no node: write ID=HOST, as in 1=10.0.0.1")));
     };
     Ok((id, hosts.split(',').filter(|host| !host.is_empty()).map(str::to_owned).collect()))
 }

@@ -14,7 +14,7 @@ use quorate_client::SigningKey;
 use quorate_machine::verify_signature;
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::{note, warn};
 
 #[derive(clap::Subcommand, Debug)]
@@ -34,14 +34,14 @@ pub(crate) enum KeyCommand {
     },
 }
 
-pub(crate) async fn run(context: &mut Context, command: KeyCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, command: KeyCommand) -> Result<Exit, CliError> {
     match command {
         KeyCommand::Create { name, file } => {
             let file = file.unwrap_or_else(|| PathBuf::from(format!("{name}.key")));
             create(context, &name, &file).await?;
         }
         KeyCommand::Revoke { name } => {
-            let revoked = context.client.revoke_key(&name).await.map_err(Failure::of_write)?;
+            let revoked = context.client.revoke_key(&name).await.map_err(CliError::from_write)?;
             match context.output.is_table() {
                 true => context.output.line(&format!("the key of {name} is revoked on all nodes"))?,
                 false => context.output.value(&revoked)?,
@@ -52,18 +52,18 @@ pub(crate) async fn run(context: &mut Context, command: KeyCommand) -> Result<Ex
 }
 
 /// Creates a signing key and registers its public key. The key file is created first: if that fails, the cluster is unchanged.
-async fn create(context: &mut Context, name: &str, path: &Path) -> Result<(), Failure> {
+async fn create(context: &mut Context, name: &str, path: &Path) -> Result<(), CliError> {
     let cannot = |error: std::io::Error| {
-        Failure::new(Exit::Error, format!("cannot write {}: {error}", path.display()))
+        CliError::new(Exit::Error, format!("cannot write {}: {error}", path.display()))
             .hint("choose a new file with --file")
     };
-    let mut key = SigningKey::generate(name).map_err(|why| Failure::new(Exit::Error, why))?;
+    let mut key = SigningKey::generate(name).map_err(|why| CliError::new(Exit::Error, why))?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(cannot)?;
     let added = match context.client.add_key(&mut key).await {
         Ok(added) => added,
         Err(error) => {
             let _ = std::fs::remove_file(path);
-            let failure = Failure::of_write(error);
+            let failure = CliError::from_write(error);
             let in_doubt = matches!(failure.exit, Exit::Unknown | Exit::Applied);
             return Err(if in_doubt { failure.hint(again(name)) } else { failure });
         }
@@ -86,8 +86,8 @@ fn again(name: &str) -> String {
 }
 
 /// Reads a key file.
-pub(crate) fn read(path: &Path) -> Result<SigningKey, Failure> {
-    let cannot = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+pub(crate) fn read(path: &Path) -> Result<SigningKey, CliError> {
+    let cannot = |why: String| CliError::usage(format!("{}: {why}", path.display()));
     let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|error| cannot(error.to_string()))?;
     file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(|error| cannot(error.to_string()))?;
@@ -111,7 +111,7 @@ pub(crate) fn verify(page: &HistoryPage, invalid: &Cell<u64>) {
 }
 
 /// The text in the SIGNATURE column of `history --verify`: the signer, "unsigned", or why the signature is invalid.
-pub(crate) fn proof_of(machine: &str, id: &str, record: &HistoryRecord) -> String {
+pub(crate) fn describe_signature(machine: &str, id: &str, record: &HistoryRecord) -> String {
     match signer(machine, id, record) {
         Ok(Some((name, key))) => format!("signed by {name} with key {key}"),
         Ok(None) => "unsigned".to_owned(),
@@ -131,7 +131,7 @@ fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(Str
     let text: SignedText =
         serde_json::from_str(&proof.text).map_err(|_| "the signed text is not a proposal")?;
     let proposal = &text.proposal;
-    let same_wish = match &record.what {
+    let same_trigger = match &record.what {
         HistoryKind::Created { .. }
         | HistoryKind::TimedOut { .. }
         | HistoryKind::Forced { .. }
@@ -146,7 +146,7 @@ fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(Str
     };
     let same = text.purpose == PURPOSE
         && (text.machine.as_str(), text.id.as_str()) == (machine, id)
-        && same_wish
+        && same_trigger
         && proposal.data == record.data
         && record.actor.as_ref() == Some(&text.by);
     if !same {
@@ -170,7 +170,7 @@ mod tests {
     use quorate_api::signed::Proof;
     use quorate_client::SigningKey;
 
-    use super::proof_of;
+    use super::describe_signature;
 
     #[test]
     fn a_record_that_shows_anything_but_the_signed_proposal_is_invalid() {
@@ -195,9 +195,12 @@ mod tests {
             data: None,
             signed: Some(Proof { text: text.clone(), signature, public_key: key.public_key() }),
         };
-        let told = proof_of("job", "7", &good);
+        let told = describe_signature("job", "7", &good);
         assert_eq!(told, format!("signed by ann with key {}", key.public_key()));
-        assert_eq!(proof_of("job", "7", &HistoryRecord { signed: None, ..good.clone() }), "unsigned");
+        assert_eq!(
+            describe_signature("job", "7", &HistoryRecord { signed: None, ..good.clone() }),
+            "unsigned"
+        );
         let with = |change: &dyn Fn(&mut Proof)| {
             let mut record = good.clone();
             record.signed.as_mut().map(change);
@@ -214,7 +217,7 @@ mod tests {
             (with(&|proof| proof.public_key = other.clone()), "7"),
             (with(&|proof| proof.signature.truncate(126)), "7"),
         ] {
-            let told = proof_of("job", id, &record);
+            let told = describe_signature("job", id, &record);
             assert!(told.starts_with("INVALID"), "{told}: {record:?}");
         }
     }

@@ -8,7 +8,7 @@ use quorate_machine::Hash;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::{note, warn};
 
 #[derive(clap::Subcommand, Debug)]
@@ -42,14 +42,14 @@ struct Created<'a> {
     token: Option<&'a str>,
 }
 
-pub(crate) async fn run(context: &mut Context, command: TokenCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, command: TokenCommand) -> Result<Exit, CliError> {
     match command {
         TokenCommand::Create { name, roles, certificate } => {
             create(context, &name, roles, certificate).await?;
         }
         TokenCommand::List => list(context).await?,
         TokenCommand::Revoke { name } => {
-            let revoked = context.client.revoke_principal(&name).await.map_err(Failure::of_write)?;
+            let revoked = context.client.revoke_principal(&name).await.map_err(CliError::from_write)?;
             match context.output.is_table() {
                 true => context.output.line(&format!("{name} is revoked on all nodes"))?,
                 false => context.output.value(&revoked)?,
@@ -64,10 +64,10 @@ async fn create(
     name: &str,
     roles: Vec<String>,
     certificate: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     for role in &roles {
         let grant = role.parse::<Grant>().map_err(|why| {
-            Failure::usage(why).hint("write --role ROLE or --role ROLE:PREFIX, as in --role proposer:order")
+            CliError::usage(why).hint("write --role ROLE or --role ROLE:PREFIX, as in --role proposer:order")
         })?;
         let is_known =
             |role: &String| Role::ALL.iter().any(|known| role.split(':').next() == Some(known.name()));
@@ -102,15 +102,15 @@ async fn create(
 }
 
 /// The failure of `token create`. If the cluster may have registered the token, which was never printed, the hint says to revoke it.
-fn failure(error: ClientError, name: &str) -> Failure {
-    let failure = Failure::of_write(error);
+fn failure(error: ClientError, name: &str) -> CliError {
+    let failure = CliError::from_write(error);
     if matches!(failure.exit, Exit::Unknown | Exit::Applied) {
         return failure.hint(format!("run `quorate token revoke {name}`, and create the token again"));
     }
     failure
 }
 
-async fn list(context: &mut Context) -> Result<(), Failure> {
+async fn list(context: &mut Context) -> Result<(), CliError> {
     let list = context.client.principals().await?;
     if !context.output.is_table() {
         return context.output.value(&list);
@@ -122,10 +122,10 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
 }
 
 /// A new token of 256 random bits. Its prefix `quorate_` lets secret scanners recognise a leaked token.
-fn random_token() -> Result<String, Failure> {
+fn random_token() -> Result<String, CliError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|error| {
-        Failure::new(Exit::Error, format!("the operating system returned no random bytes: {error}"))
+        CliError::new(Exit::Error, format!("the operating system returned no random bytes: {error}"))
     })?;
     Ok(format!("quorate_{}", to_hex(&bytes)))
 }

@@ -3,7 +3,7 @@
 use quorate_api::meaning::Exit;
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::number;
 
 #[derive(clap::Args, Debug)]
@@ -12,7 +12,7 @@ pub(crate) struct CountArgs {
     machine: String,
 }
 
-pub(crate) async fn run(context: &mut Context, args: CountArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, args: CountArgs) -> Result<Exit, CliError> {
     let machine = &args.machine;
     let count = match context.client.count(machine).await {
         Ok(count) => count,

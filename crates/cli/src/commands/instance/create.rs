@@ -4,9 +4,9 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::meaning::Exit;
 use quorate_api::outcome::{Outcome, RejectionCode};
 
-use crate::commands::instance::write::{NEW_KEY, Repetition, say_rejected, tell_rejection};
+use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::entry;
 use crate::target;
@@ -20,28 +20,28 @@ pub(crate) struct CreateArgs {
     #[arg(long = "context", id = "context", value_name = "JSON")]
     given: Option<String>,
     #[command(flatten)]
-    repetition: Repetition,
+    write: WriteArgs,
 }
 
-pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit, Failure> {
-    let CreateArgs { target, given, repetition } = args;
+pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit, CliError> {
+    let CreateArgs { target, given, write } = args;
     let (machine, id) = target::split(&target)?;
-    let (key, options) = repetition.options();
+    let (key, options) = write.options();
     let given = given.map(|text| json_object("--context", &text)).transpose()?;
     let body = CreateInstance { id, context: given };
     let creation = match context.client.create(&machine, &body, &options).await {
         Ok(creation) => creation,
         Err(error) => {
-            let failure = context.explain(Failure::of_write(error), &machine).await;
+            let failure = context.explain(CliError::from_write(error), &machine).await;
             if failure.exit != Exit::Unknown {
                 return Err(failure);
             }
-            let hint = format!("look with `quorate list {machine}`, or {}", Repetition::advice(&key));
+            let hint = format!("look with `quorate list {machine}`, or {}", WriteArgs::advice(&key));
             return Err(failure.hint(hint));
         }
     };
     if !context.output.is_table() {
-        context.output.value(&creation).map_err(Failure::after_the_answer)?;
+        context.output.value(&creation).map_err(CliError::after_applied)?;
     }
     match &creation {
         Outcome::Created(created) if context.output.is_table() => {
@@ -52,17 +52,17 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 entry(created.term, created.index),
             ];
             let shown = context.output.table(&["INSTANCE", "STATE", "REVISION", "ENTRY"], vec![row]);
-            shown.map_err(Failure::after_the_answer)?;
+            shown.map_err(CliError::after_applied)?;
         }
         Outcome::Created(_) | Outcome::Committed(_) | Outcome::Ignored(_) => {}
         Outcome::Rejected(rejection) => {
             if context.output.is_table() {
-                tell_rejection(context, rejection)?;
+                print_rejection(context, rejection)?;
             }
             let hint = match creation.meaning().exit {
-                Exit::NotFound => context.similar_machine(&machine, &rejection.detail).await,
+                Exit::NotFound => context.suggest_machine(&machine, &rejection.detail).await,
                 Exit::Conflict if rejection.code == RejectionCode::IdempotencyConflict => {
-                    Some(NEW_KEY.to_owned())
+                    Some(NEW_KEY_HINT.to_owned())
                 }
                 Exit::Conflict => Some(format!("`quorate get {target}` shows it")),
                 Exit::Ok
@@ -73,7 +73,7 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 | Exit::Unknown
                 | Exit::Applied => None,
             };
-            say_rejected(rejection, hint);
+            report_rejection(rejection, hint);
         }
     }
     Ok(creation.meaning().exit)

@@ -4,9 +4,9 @@ use quorate_api::meaning::Exit;
 use quorate_api::take::Deletion;
 use quorate_client::WriteOptions;
 
-use crate::commands::instance::write::{Repetition, say_rejected, tell_rejection, with_key};
+use crate::commands::instance::write::{WriteArgs, print_rejection, report_rejection, with_key};
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::entry;
 use crate::target;
 
@@ -22,19 +22,19 @@ pub(crate) struct DeleteArgs {
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
     #[command(flatten)]
-    repetition: Repetition,
+    write: WriteArgs,
 }
 
-pub(crate) async fn run(context: &mut Context, arguments: DeleteArgs) -> Result<Exit, Failure> {
-    let DeleteArgs { target, force, reason, repetition } = arguments;
+pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit, CliError> {
+    let DeleteArgs { target, force, reason, write } = args;
     let (machine, id) = target::split(&target)?;
-    let (key, options) = repetition.options();
+    let (key, options) = write.options();
     let Some(id) = id else {
         if force {
             let hint = format!(
                 "name an instance as {machine}/ID, or leave out --force to delete a machine that has no instances"
             );
-            return Err(Failure::usage(format!(
+            return Err(CliError::usage(format!(
                 "--force deletes only an instance, but `{target}` names a machine"
             ))
             .hint(hint));
@@ -43,25 +43,27 @@ pub(crate) async fn run(context: &mut Context, arguments: DeleteArgs) -> Result<
     };
     let deletion = match context.client.delete(&machine, &id, reason.as_deref(), &options).await {
         Ok(deletion) => deletion,
-        Err(error) => return Err(with_key(context.explain(Failure::of_write(error), &machine).await, &key)),
+        Err(error) => {
+            return Err(with_key(context.explain(CliError::from_write(error), &machine).await, &key));
+        }
     };
     if !context.output.is_table() {
-        context.output.value(&deletion).map_err(Failure::after_the_answer)?;
+        context.output.value(&deletion).map_err(CliError::after_applied)?;
     }
     match &deletion {
         Deletion::Deleted(deleted) if context.output.is_table() => {
             let row = vec![target.clone(), deleted.state.clone(), entry(deleted.term, deleted.index)];
             let shown = context.output.table(&["DELETED", "STATE", "ENTRY"], vec![row]);
-            shown.map_err(Failure::after_the_answer)?;
+            shown.map_err(CliError::after_applied)?;
         }
         Deletion::Deleted(_) => {}
         Deletion::Rejected(rejection) => {
             if context.output.is_table() {
-                tell_rejection(context, rejection)?;
+                print_rejection(context, rejection)?;
             }
             let hint = (!force && rejection.state.is_some())
                 .then(|| "--force --reason TEXT deletes it in any state".to_owned());
-            say_rejected(rejection, hint);
+            report_rejection(rejection, hint);
         }
     }
     Ok(deletion.meaning().exit)
@@ -72,21 +74,21 @@ async fn delete_machine(
     context: &mut Context,
     machine: &str,
     options: &WriteOptions,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CliError> {
     let deletion = match context.client.delete_machine(machine, options).await {
         Ok(deletion) => deletion,
-        Err(error) => return Err(context.explain(Failure::of_write(error), machine).await),
+        Err(error) => return Err(context.explain(CliError::from_write(error), machine).await),
     };
     if !context.output.is_table() {
-        context.output.value(&deletion).map_err(Failure::after_the_answer)?;
+        context.output.value(&deletion).map_err(CliError::after_applied)?;
     }
     match &deletion {
         Deletion::Deleted(deleted) if context.output.is_table() => {
             let row = vec![machine.to_owned(), entry(deleted.term, deleted.index)];
-            context.output.table(&["DELETED", "ENTRY"], vec![row]).map_err(Failure::after_the_answer)?;
+            context.output.table(&["DELETED", "ENTRY"], vec![row]).map_err(CliError::after_applied)?;
         }
         Deletion::Deleted(_) => {}
-        Deletion::Rejected(rejection) => say_rejected(rejection, None),
+        Deletion::Rejected(rejection) => report_rejection(rejection, None),
     }
     Ok(deletion.meaning().exit)
 }

@@ -3,8 +3,8 @@
 use quorate_api::meaning::Exit;
 
 use crate::context::Context;
-use crate::error::Failure;
-use crate::output::moment;
+use crate::error::CliError;
+use crate::output::timestamp;
 use crate::target::Target;
 
 #[derive(clap::Args, Debug)]
@@ -14,7 +14,7 @@ pub(crate) struct GetArgs {
     target: String,
 }
 
-pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, CliError> {
     let GetArgs { target } = args;
     let Target { machine, id } = Target::parse(&target)?;
     let instance = match context.client.instance(&machine, &id).await {
@@ -31,13 +31,13 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Fa
         ("revision", instance.revision.to_string()),
         ("allowed", instance.allowed.join(", ")),
         ("version", instance.version.to_string()),
-        ("created", moment(instance.created_ms)),
-        ("state since", moment(instance.since_ms)),
-        ("changed", moment(instance.changed_ms)),
+        ("created", timestamp(instance.created_ms)),
+        ("state since", timestamp(instance.since_ms)),
+        ("changed", timestamp(instance.changed_ms)),
     ];
     if let Some(deadline_ms) = instance.deadline_ms {
         let name = if instance.is_final { "kept until" } else { "times out" };
-        rows.push((name, moment(deadline_ms)));
+        rows.push((name, timestamp(deadline_ms)));
     }
     if instance.is_final {
         rows.push(("final", "yes".to_owned()));

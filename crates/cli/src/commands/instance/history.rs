@@ -7,9 +7,9 @@ use quorate_api::meaning::Exit;
 
 use crate::commands::auth::key;
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::note;
-use crate::output::{entry, moment, pages};
+use crate::output::{entry, pages, timestamp};
 use crate::target::Target;
 
 #[derive(clap::Args, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct HistoryArgs {
     verify: bool,
 }
 
-pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit, CliError> {
     let HistoryArgs { target, from, limit, verify } = args;
     let Target { machine, id } = Target::parse(&target)?;
     let last = if verify { "SIGNATURE" } else { "DATA" };
@@ -50,7 +50,7 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     let row = |record: &HistoryRecord| {
         let mut row = history_row(record);
         row.push(match &record.data {
-            _ if verify => key::proof_of(&machine, &id, record),
+            _ if verify => key::describe_signature(&machine, &id, record),
             Some(data) => serde_json::Value::Object(data.clone()).to_string(),
             None => String::new(),
         });
@@ -61,7 +61,7 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     }
     match invalid.get() {
         0 => Ok(Exit::Ok),
-        invalid => Err(Failure::new(Exit::Error, format!("{invalid} signatures are invalid")).hint(
+        invalid => Err(CliError::new(Exit::Error, format!("{invalid} signatures are invalid")).hint(
             "someone has changed the history or the log: compare it with other nodes and with backups",
         )),
     }
@@ -76,7 +76,7 @@ fn history_row(record: &HistoryRecord) -> Vec<String> {
         event,
         from,
         to,
-        moment(record.time_ms),
+        timestamp(record.time_ms),
         entry(record.term, record.index),
     ]
 }

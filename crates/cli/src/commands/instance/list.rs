@@ -7,10 +7,10 @@ use quorate_api::meaning::Exit;
 use quorate_client::ListQuery;
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::options::duration;
 use crate::output::stderr::note;
-use crate::output::{moment, pages};
+use crate::output::{pages, timestamp};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ListArgs {
@@ -30,7 +30,7 @@ pub(crate) struct ListArgs {
     limit: Option<u64>,
 }
 
-pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, CliError> {
     let ListArgs { machine, state, older_than, condition, limit } = args;
     let machine = &machine;
     let query = ListQuery { state, older_than, condition, ..ListQuery::default() };
@@ -55,12 +55,12 @@ async fn explain_list(
     error: quorate_client::ClientError,
     machine: &str,
     state: Option<&str>,
-) -> Failure {
+) -> CliError {
     let failure = context.explain(error, machine).await;
     if failure.exit != Exit::Usage {
         return failure;
     }
-    match context.similar_word(machine, None, None, state, &failure.what).await {
+    match context.suggest_name(machine, None, None, state, &failure.message).await {
         Some(hint) => failure.hint(hint),
         None => failure,
     }
@@ -72,6 +72,6 @@ fn list_row(row: &InstanceSummary) -> Vec<String> {
         row.state.clone(),
         row.revision.to_string(),
         row.version.to_string(),
-        moment(row.since_ms),
+        timestamp(row.since_ms),
     ]
 }

@@ -8,9 +8,9 @@ use quorate_api::proposal::{Expect, Propose};
 use quorate_client::{WriteOptions, random_id};
 
 use crate::commands::auth::key;
-use crate::commands::instance::write::{NEW_KEY, Repetition, say_rejected, tell_rejection};
+use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::entry;
 use crate::output::stderr::note;
@@ -43,7 +43,7 @@ pub(crate) struct ProposeArgs {
     #[arg(long, value_name = "STATE")]
     expect_state: Option<String>,
     #[command(flatten)]
-    repetition: Repetition,
+    write: WriteArgs,
     /// Sign the proposal with a key file made by `quorate key create`
     #[arg(long, value_name = "KEYFILE")]
     sign: Option<PathBuf>,
@@ -58,18 +58,18 @@ pub(crate) struct ProposeArgs {
     trace: Option<String>,
 }
 
-pub(crate) async fn run(context: &mut Context, arguments: ProposeArgs) -> Result<Exit, Failure> {
-    let target = Target::parse(&arguments.target)?;
-    let propose = body(&arguments)?;
-    let (key, options) = arguments.repetition.options();
-    let traceparent = arguments.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
-    let options = WriteOptions { explain: arguments.explain, traceparent, ..options };
+pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit, CliError> {
+    let target = Target::parse(&args.target)?;
+    let propose = body(&args)?;
+    let (key, options) = args.write.options();
+    let traceparent = args.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
+    let options = WriteOptions { explain: args.explain, traceparent, ..options };
     let Target { machine, id } = &target;
     // A retry of a signed proposal must sign the same expiry time. So the retry hint shows `--until` after the idempotency key.
-    let (sent, key) = match &arguments.sign {
+    let (sent, key) = match &args.sign {
         None => (context.client.propose(machine, id, &propose, &options).await, key),
         Some(file) => {
-            let until_ms = arguments.until.unwrap_or_else(key::default_until_ms);
+            let until_ms = args.until.unwrap_or_else(key::default_until_ms);
             let signed = key::read(file)?.sign(machine, id, &propose, &key, until_ms);
             let sent = context.client.propose_signed(&signed, &options).await;
             (sent, format!("{key} --until {until_ms}"))
@@ -78,7 +78,7 @@ pub(crate) async fn run(context: &mut Context, arguments: ProposeArgs) -> Result
     let answer = match sent {
         Ok(answer) => answer,
         Err(error) => {
-            let failure = context.explain(Failure::of_write(error), &target.machine).await;
+            let failure = context.explain(CliError::from_write(error), &target.machine).await;
             return Err(if failure.exit == Exit::Unknown {
                 failure.hint(repeat(&target, &key))
             } else {
@@ -88,9 +88,9 @@ pub(crate) async fn run(context: &mut Context, arguments: ProposeArgs) -> Result
     };
     let shown =
         if context.output.is_table() { tell(context, &answer) } else { context.output.value(&answer) };
-    shown.map_err(Failure::after_the_answer)?;
+    shown.map_err(CliError::after_applied)?;
     if let Outcome::Rejected(rejection) = &answer.outcome {
-        let hint = if arguments.sign.is_some() && rejection.code == RejectionCode::IdempotencyConflict {
+        let hint = if args.sign.is_some() && rejection.code == RejectionCode::IdempotencyConflict {
             Some(
                 "to repeat a signed proposal, give the same --until too; for another one choose a new key"
                     .to_owned(),
@@ -98,7 +98,7 @@ pub(crate) async fn run(context: &mut Context, arguments: ProposeArgs) -> Result
         } else {
             advice(context, &target, &propose, rejection).await
         };
-        say_rejected(rejection, hint);
+        report_rejection(rejection, hint);
     }
     Ok(answer.outcome.meaning().exit)
 }
@@ -113,22 +113,22 @@ fn new_trace() -> String {
 /// Builds the hint for a proposal with an unknown outcome: check the instance, or retry with the same idempotency key.
 fn repeat(target: &Target, key: &str) -> String {
     let Target { machine, id } = target;
-    format!("look with `quorate get {machine}/{id}`, or {}", Repetition::advice(key))
+    format!("look with `quorate get {machine}/{id}`, or {}", WriteArgs::advice(key))
 }
 
-fn body(arguments: &ProposeArgs) -> Result<Propose, Failure> {
-    let expect = Expect { revision: arguments.expect_revision, state: arguments.expect_state.clone() };
+fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
+    let expect = Expect { revision: args.expect_revision, state: args.expect_state.clone() };
     let expects = expect.revision.is_some() || expect.state.is_some();
     Ok(Propose {
-        event: arguments.event.clone(),
-        to: arguments.to.clone(),
-        force: arguments.reason.clone(),
-        data: arguments.data.as_deref().map(|text| json_object("--data", text)).transpose()?,
+        event: args.event.clone(),
+        to: args.to.clone(),
+        force: args.reason.clone(),
+        data: args.data.as_deref().map(|text| json_object("--data", text)).transpose()?,
         expect: expects.then_some(expect),
     })
 }
 
-fn tell(context: &mut Context, answer: &Answer) -> Result<(), Failure> {
+fn tell(context: &mut Context, answer: &Answer) -> Result<(), CliError> {
     if let Some(steps) = &answer.explain {
         let rows = steps.iter().map(step_row).collect();
         context.output.table(&["NODE", "AFTER", "STEP"], rows)?;
@@ -157,7 +157,7 @@ fn tell(context: &mut Context, answer: &Answer) -> Result<(), Failure> {
             context.output.table(&["OUTCOME", "EVENT", "STATE", "REVISION", "ENTRY"], vec![row])
         }
         Outcome::Created(_) => Ok(()),
-        Outcome::Rejected(rejection) => tell_rejection(context, rejection),
+        Outcome::Rejected(rejection) => print_rejection(context, rejection),
     }
 }
 
@@ -192,17 +192,17 @@ async fn advice(
     let Target { machine, id } = target;
     let code = rejection.code;
     if code == RejectionCode::MachineNotFound {
-        context.similar_machine(machine, &rejection.detail).await
+        context.suggest_machine(machine, &rejection.detail).await
     } else if code == RejectionCode::InstanceNotFound {
         Some(format!("`quorate create {machine}/{id}` creates it"))
     } else if code == RejectionCode::UnknownEvent || code == RejectionCode::NoTransition {
         let (event, state) = (propose.event.as_deref(), propose.to.as_deref());
-        let similar = context.similar_word(machine, rejection.version, event, state, &rejection.detail).await;
+        let similar = context.suggest_name(machine, rejection.version, event, state, &rejection.detail).await;
         similar.or_else(|| allowed(rejection))
     } else if code == RejectionCode::Conflict {
         Some(format!("`quorate get {machine}/{id}` shows the present state"))
     } else if code == RejectionCode::IdempotencyConflict {
-        Some(NEW_KEY.to_owned())
+        Some(NEW_KEY_HINT.to_owned())
     } else {
         None
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate_api::meaning::Exit;
 use quorate_api::take::{Take, TakeOutcome};
 
-use crate::commands::instance::write::{Repetition, say_rejected, with_key};
+use crate::commands::instance::write::{WriteArgs, report_rejection, with_key};
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::options::{duration, json_object};
 use crate::output::stderr::note;
 
@@ -30,20 +30,22 @@ pub(crate) struct TakeArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     #[command(flatten)]
-    repetition: Repetition,
+    write: WriteArgs,
 }
 
-pub(crate) async fn run(context: &mut Context, arguments: TakeArgs) -> Result<Exit, Failure> {
-    let TakeArgs { machine, state, event, condition, data, wait, repetition } = arguments;
+pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, CliError> {
+    let TakeArgs { machine, state, event, condition, data, wait, write } = args;
     let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
-    let (key, options) = repetition.options();
+    let (key, options) = write.options();
     let take = Take { state, event, condition, data };
     let outcome = match context.client.take(&machine, &take, wait.unwrap_or_default(), &options).await {
         Ok(outcome) => outcome,
-        Err(error) => return Err(with_key(context.explain(Failure::of_write(error), &machine).await, &key)),
+        Err(error) => {
+            return Err(with_key(context.explain(CliError::from_write(error), &machine).await, &key));
+        }
     };
     if !context.output.is_table() {
-        context.output.value(&outcome).map_err(Failure::after_the_answer)?;
+        context.output.value(&outcome).map_err(CliError::after_applied)?;
     }
     match &outcome {
         TakeOutcome::Taken(taken) if context.output.is_table() => {
@@ -55,11 +57,11 @@ pub(crate) async fn run(context: &mut Context, arguments: TakeArgs) -> Result<Ex
                 serde_json::Value::Object(taken.context.clone()).to_string(),
             ];
             let shown = context.output.table(&["INSTANCE", "STATE", "REVISION", "CONTEXT"], vec![row]);
-            shown.map_err(Failure::after_the_answer)?;
+            shown.map_err(CliError::after_applied)?;
         }
         TakeOutcome::Taken(_) => {}
         TakeOutcome::None { .. } => note(&format!("no instance in state {} can take this event", take.state)),
-        TakeOutcome::Rejected(rejection) => say_rejected(rejection, None),
+        TakeOutcome::Rejected(rejection) => report_rejection(rejection, None),
     }
     Ok(outcome.meaning().exit)
 }

@@ -7,42 +7,42 @@ use quorate_api::meaning::Exit;
 use quorate_api::outcome::Outcome;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 
-use crate::commands::instance::write::{Repetition, say_rejected, with_key};
+use crate::commands::instance::write::{WriteArgs, report_rejection, with_key};
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct TransactArgs {
     /// A JSON file: {"steps": [{"machine": "job", "id": "1", "event": "start"}, ...]}; `-` is stdin
     file: PathBuf,
     #[command(flatten)]
-    repetition: Repetition,
+    write: WriteArgs,
 }
 
-pub(crate) async fn run(context: &mut Context, arguments: TransactArgs) -> Result<Exit, Failure> {
-    let TransactArgs { file, repetition } = arguments;
+pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exit, CliError> {
+    let TransactArgs { file, write } = args;
     let text = match file.to_str() {
         Some("-") => std::io::read_to_string(std::io::stdin()),
         _ => std::fs::read_to_string(&file),
     };
-    let text = text.map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
+    let text = text.map_err(|error| CliError::usage(format!("cannot read {}: {error}", file.display())))?;
     let transaction: Transaction = serde_json::from_str(&text).map_err(|error| {
-        Failure::usage(format!("{} is not a valid transaction: {error}", file.display()))
+        CliError::usage(format!("{} is not a valid transaction: {error}", file.display()))
             .hint(r#"write {"steps":[{"machine":"job","id":"1","event":"start"}]}"#)
     })?;
-    let (key, options) = repetition.options();
+    let (key, options) = write.options();
     let outcome = match context.client.transact(&transaction, &options).await {
         Ok(outcome) => outcome,
-        Err(error) => return Err(with_key(Failure::of_write(error), &key)),
+        Err(error) => return Err(with_key(CliError::from_write(error), &key)),
     };
     if !context.output.is_table() {
-        context.output.value(&outcome).map_err(Failure::after_the_answer)?;
+        context.output.value(&outcome).map_err(CliError::after_applied)?;
     }
     match &outcome {
         TransactionOutcome::Committed { steps } if context.output.is_table() => {
             let rows = transaction.steps.iter().zip(steps).map(step_row).collect();
             let shown = context.output.table(&["INSTANCE", "OUTCOME", "STATE", "REVISION"], rows);
-            shown.map_err(Failure::after_the_answer)?;
+            shown.map_err(CliError::after_applied)?;
         }
         TransactionOutcome::Committed { .. } => {}
         TransactionOutcome::Rejected { step, rejection } => {
@@ -51,7 +51,7 @@ pub(crate) async fn run(context: &mut Context, arguments: TransactArgs) -> Resul
             let hint = failed.map(|(number, Mutation { machine, id, .. })| {
                 format!("step {number}, {machine}/{id}, was not possible, so nothing has happened")
             });
-            say_rejected(rejection, hint);
+            report_rejection(rejection, hint);
         }
     }
     Ok(outcome.meaning().exit)

@@ -8,13 +8,13 @@ use quorate_api::outcome::Rejection;
 use quorate_client::{RequestId, WriteOptions, random_id};
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::options::duration;
 use crate::output::entry;
 
 /// Flags that make it safe to repeat a command by hand.
 #[derive(clap::Args, Debug)]
-pub(crate) struct Repetition {
+pub(crate) struct WriteArgs {
     /// Apply the command only once, even if you repeat it with the same key; each time you get the first answer
     #[arg(long, value_parser = key)]
     key: Option<String>,
@@ -30,7 +30,7 @@ fn key(text: &str) -> Result<String, String> {
     check_key(text).map(|()| text.to_owned())
 }
 
-impl Repetition {
+impl WriteArgs {
     /// Returns the idempotency key of this command, and write options that use the key as their request id. The key is random if the user gave no `--key`.
     pub(crate) fn options(&self) -> (String, WriteOptions) {
         let key = self.key.clone().unwrap_or_else(|| format!("{:032x}", random_id()));
@@ -47,15 +47,15 @@ impl Repetition {
 }
 
 /// If the outcome of a write is unknown, tells the user how to repeat it safely.
-pub(crate) fn with_key(failure: Failure, key: &str) -> Failure {
-    if failure.exit == Exit::Unknown { failure.hint(Repetition::advice(key)) } else { failure }
+pub(crate) fn with_key(failure: CliError, key: &str) -> CliError {
+    if failure.exit == Exit::Unknown { failure.hint(WriteArgs::advice(key)) } else { failure }
 }
 
 /// The hint for an idempotency key that was already used for a different request.
-pub(crate) const NEW_KEY: &str = "another request was sent with this key: choose a new key";
+pub(crate) const NEW_KEY_HINT: &str = "another request was sent with this key: choose a new key";
 
 /// Writes a rejection as a table to stdout: it is a result and not an error.
-pub(crate) fn tell_rejection(context: &mut Context, rejection: &Rejection) -> Result<(), Failure> {
+pub(crate) fn print_rejection(context: &mut Context, rejection: &Rejection) -> Result<(), CliError> {
     let row = vec![
         "rejected".to_owned(),
         rejection.code.as_str().to_owned(),
@@ -68,7 +68,7 @@ pub(crate) fn tell_rejection(context: &mut Context, rejection: &Rejection) -> Re
 }
 
 /// Writes the reason of a rejection to stderr.
-pub(crate) fn say_rejected(rejection: &Rejection, hint: Option<String>) {
-    let failure = Failure::new(Exit::Rejected, format!("{}: {}", rejection.code.as_str(), rejection.detail));
-    Failure { hint, ..failure }.tell();
+pub(crate) fn report_rejection(rejection: &Rejection, hint: Option<String>) {
+    let failure = CliError::new(Exit::Rejected, format!("{}: {}", rejection.code.as_str(), rejection.detail));
+    CliError { hint, ..failure }.report();
 }

@@ -10,7 +10,7 @@ use quorate_machine::{Definition, Format};
 use super::short;
 use crate::commands::machine::file::DefinitionFile;
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::OutputFormat;
 
 #[derive(clap::Args, Debug)]
@@ -20,13 +20,13 @@ pub(crate) struct ApplyArgs {
     files: Vec<PathBuf>,
 }
 
-pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, CliError> {
     let ApplyArgs { files } = args;
     let sources = files.iter().map(|path| DefinitionFile::read(path)).collect::<Result<Vec<_>, _>>()?;
-    sources.iter().for_each(DefinitionFile::tell);
+    sources.iter().for_each(DefinitionFile::print_diagnostics);
     let definitions = sources.iter().map(|source| source.checked.definition.clone());
     let Some(definitions) = definitions.collect::<Option<Vec<Arc<Definition>>>>() else {
-        return Err(Failure::new(Exit::Error, "nothing was applied: a definition has errors")
+        return Err(CliError::new(Exit::Error, "nothing was applied: a definition has errors")
             .hint("`quorate check FILE` checks without a cluster"));
     };
     let mut all = Vec::new();
@@ -37,8 +37,8 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
         };
         let applied =
             context.client.apply(definition.name(), format, source.text).await.map_err(|error| {
-                let failure = Failure::of_write(error);
-                Failure { what: format!("{}: {}", source.path.display(), failure.what), ..failure }
+                let failure = CliError::from_write(error);
+                CliError { message: format!("{}: {}", source.path.display(), failure.message), ..failure }
             })?;
         // With `jsonl`, print each result at once, so that the user sees the applied definitions even if a later file is refused.
         if context.output.format == OutputFormat::Jsonl {

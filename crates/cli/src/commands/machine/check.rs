@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::simulate;
 use crate::commands::machine::file::DefinitionFile;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::stderr::note;
 use crate::output::{Output, OutputFormat};
@@ -47,8 +47,8 @@ struct CheckReport {
     warnings: Vec<quorate_api::definition::DefinitionError>,
 }
 
-pub(crate) fn run(output: &mut Output, arguments: CheckArgs) -> Result<Exit, Failure> {
-    let CheckArgs { files, strict, run, context } = arguments;
+pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError> {
+    let CheckArgs { files, strict, run, context } = args;
     if let Some(steps) = run {
         return check_and_simulate(output, &files, context, &steps);
     }
@@ -59,7 +59,7 @@ pub(crate) fn run(output: &mut Output, arguments: CheckArgs) -> Result<Exit, Fai
             Ok(source) => source,
             // Report the unreadable file, and continue with the other files.
             Err(failure) => {
-                failure.tell();
+                failure.report();
                 reports.push(CheckReport::unread(path, &failure));
                 // If several files fail, `Exit::Usage` takes priority: it tells scripts that repeating the command cannot help.
                 if unread != Some(Exit::Usage) {
@@ -72,7 +72,7 @@ pub(crate) fn run(output: &mut Output, arguments: CheckArgs) -> Result<Exit, Fai
             source.checked = source.checked.strict();
         }
         if output.is_table() {
-            source.tell();
+            source.print_diagnostics();
         }
         reports.push(CheckReport::new(&source));
     }
@@ -98,16 +98,16 @@ fn check_and_simulate(
     files: &[PathBuf],
     context: Option<String>,
     steps: &str,
-) -> Result<Exit, Failure> {
-    let [file] = files else { return Err(Failure::usage("--run needs exactly one file")) };
+) -> Result<Exit, CliError> {
+    let [file] = files else { return Err(CliError::usage("--run needs exactly one file")) };
     if let Some(context) = &context {
         json_object("--context", context)?;
     }
     let source = DefinitionFile::read(file)?;
-    source.tell();
+    source.print_diagnostics();
     match &source.checked.definition {
         Some(definition) => simulate::run(output, definition, context, steps),
-        None => Err(Failure::new(Exit::Error, "the definition has errors")),
+        None => Err(CliError::new(Exit::Error, "the definition has errors")),
     }
 }
 
@@ -128,14 +128,14 @@ impl CheckReport {
         }
     }
 
-    fn unread(path: &Path, failure: &Failure) -> CheckReport {
+    fn unread(path: &Path, failure: &CliError) -> CheckReport {
         CheckReport {
             file: path.to_string_lossy().into_owned(),
             ok: false,
             machine: None,
             version: None,
             hash: None,
-            error: Some(failure.what.clone()),
+            error: Some(failure.message.clone()),
             errors: Vec::new(),
             warnings: Vec::new(),
         }

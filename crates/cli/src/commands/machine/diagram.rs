@@ -8,8 +8,8 @@ use quorate_machine::{Definition, Format, diagram};
 
 use crate::commands::machine::file::DefinitionFile;
 use crate::context::Context;
-use crate::error::Failure;
-use crate::options::Common;
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::Output;
 
 #[derive(clap::Args, Debug)]
@@ -33,7 +33,11 @@ pub(crate) enum DiagramFormat {
     Mermaid,
 }
 
-pub(crate) async fn run(output: &mut Output, common: &Common, args: DiagramArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(
+    output: &mut Output,
+    global: &GlobalArgs,
+    args: DiagramArgs,
+) -> Result<Exit, CliError> {
     let (source, format) = (args.source.as_str(), args.format);
     let (name, draw): (_, fn(&Definition, &Counts) -> String) = match format {
         DiagramFormat::Text => ("text", diagram::text),
@@ -42,27 +46,27 @@ pub(crate) async fn run(output: &mut Output, common: &Common, args: DiagramArgs)
     };
     if Format::of_file_name(source).is_none() {
         quorate_machine::check_name(source).map_err(|why| {
-            Failure::usage(format!("`{source}` is neither a .toml or .json file nor a machine: {why}"))
+            CliError::usage(format!("`{source}` is neither a .toml or .json file nor a machine: {why}"))
         })?;
-        return picture(&mut Context::new(common)?, source, None, name).await;
+        return print_diagram(&mut Context::new(global)?, source, None, name).await;
     }
     let file = DefinitionFile::read(Path::new(source))?;
-    file.tell();
+    file.print_diagnostics();
     let Some(definition) = &file.checked.definition else {
-        return Err(Failure::new(Exit::Error, "the definition has errors"));
+        return Err(CliError::new(Exit::Error, "the definition has errors"));
     };
     output.line(draw(definition, &Counts::new()).trim_end())?;
     Ok(Exit::Ok)
 }
 
-pub(super) async fn picture(
+pub(super) async fn print_diagram(
     context: &mut Context,
     name: &str,
     version: Option<u64>,
     format: &str,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CliError> {
     match context.client.diagram(name, version, format).await {
-        Ok(picture) => context.output.line(picture.trim_end())?,
+        Ok(print_diagram) => context.output.line(print_diagram.trim_end())?,
         Err(error) => return Err(context.explain(error, name).await),
     }
     Ok(Exit::Ok)

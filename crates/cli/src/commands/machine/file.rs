@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_machine::{Format, MAX_SOURCE_BYTES};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::note;
 
 /// The file of a definition and the result of its check.
@@ -17,17 +17,17 @@ pub(super) struct DefinitionFile {
 }
 
 impl DefinitionFile {
-    pub(super) fn read(path: &Path) -> Result<DefinitionFile, Failure> {
+    pub(super) fn read(path: &Path) -> Result<DefinitionFile, CliError> {
         let name = path.to_string_lossy();
         let Some(format) = Format::of_file_name(&name) else {
-            return Err(Failure::usage(format!("{name}: the file name must end in .toml or .json")));
+            return Err(CliError::usage(format!("{name}: the file name must end in .toml or .json")));
         };
-        let length = fs::metadata(path).map_err(|error| Failure::file(path, "read", &error))?.len();
+        let length = fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?.len();
         if length > MAX_SOURCE_BYTES as u64 {
             let what = format!("{name} has {length} bytes; a definition has at most {MAX_SOURCE_BYTES}");
-            return Err(Failure::usage(what));
+            return Err(CliError::usage(what));
         }
-        let bytes = fs::read(path).map_err(|error| Failure::file(path, "read", &error))?;
+        let bytes = fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;
         let checked = quorate_machine::parse_bytes(&bytes, format);
         // A lossy conversion is enough: `parse_bytes` reports invalid UTF-8, and then the text is only used to display that error.
         let text = String::from_utf8_lossy(&bytes).into_owned();
@@ -35,7 +35,7 @@ impl DefinitionFile {
     }
 
     /// Writes errors and warnings to stderr.
-    pub(super) fn tell(&self) {
+    pub(super) fn print_diagnostics(&self) {
         for diagnostic in self.checked.errors.iter().chain(&self.checked.warnings) {
             note(diagnostic.render(&self.path.to_string_lossy(), &self.text).trim_end());
             note("");

@@ -5,7 +5,7 @@ use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_api::problem::WasApplied;
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::number;
 use crate::output::stderr::note;
 
@@ -18,7 +18,7 @@ pub(crate) struct MigrateArgs {
     dry_run: bool,
 }
 
-pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
     let (machine, dry_run) = (args.machine.as_str(), args.dry_run);
     let plan = match context.client.migration(machine).await {
         Ok(plan) => plan,
@@ -30,7 +30,7 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
     }
     if is_blocked {
         let what = "nothing was moved: some instances cannot be migrated to the newest version";
-        return Err(Failure::new(Exit::Error, what)
+        return Err(CliError::new(Exit::Error, what)
             .hint("apply a new version with a `migrate` section for them: docs/machines.md shows how"));
     }
     if dry_run {
@@ -45,11 +45,15 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
             Err(error) => {
                 // Do not say that nothing was changed if earlier batches have moved instances.
                 let failure = match moved > 0 && error.applied() == WasApplied::No {
-                    true => Failure::new(
+                    true => CliError::new(
                         Exit::Error,
-                        format!("stopped after {} instances: {}", number(moved), Failure::from(error).what),
+                        format!(
+                            "stopped after {} instances: {}",
+                            number(moved),
+                            CliError::from(error).message
+                        ),
                     ),
-                    false => context.explain(Failure::of_write(error), machine).await,
+                    false => context.explain(CliError::from_write(error), machine).await,
                 };
                 return Err(
                     failure.hint("run the same command again: it continues with the remaining instances")
@@ -78,7 +82,7 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
     Ok(if failed == 0 { Exit::Ok } else { Exit::Error })
 }
 
-fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), Failure> {
+fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), CliError> {
     if !context.output.is_table() {
         return context.output.value(plan);
     }

@@ -10,9 +10,9 @@ mod simulate;
 use quorate_api::definition::MachineSummary;
 use quorate_api::meaning::Exit;
 
-use crate::commands::machine::diagram::picture;
+use crate::commands::machine::diagram::print_diagram;
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::note;
 use crate::output::{number, pages};
 
@@ -34,14 +34,14 @@ pub(crate) enum MachineCommand {
     },
 }
 
-pub(crate) async fn run(context: &mut Context, command: MachineCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &mut Context, command: MachineCommand) -> Result<Exit, CliError> {
     match command {
         MachineCommand::List { limit } => list(context, limit).await,
         MachineCommand::Show { name, version } => show(context, &name, version).await,
     }
 }
 
-async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, Failure> {
+async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, CliError> {
     let head = ["MACHINE", "VERSION", "INSTANCES", "HASH", "DESCRIPTION"];
     let request = async |context: &Context, page_len, cursor| {
         Ok(context.client.machines(Some(page_len), cursor).await?)
@@ -62,10 +62,10 @@ fn machine_row(machine: &MachineSummary) -> Vec<String> {
     ]
 }
 
-async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result<Exit, Failure> {
-    quorate_machine::check_name(name).map_err(|why| Failure::usage(format!("`{name}`: {why}")))?;
+async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result<Exit, CliError> {
+    quorate_machine::check_name(name).map_err(|why| CliError::usage(format!("`{name}`: {why}")))?;
     if context.output.is_table() {
-        return picture(context, name, version, "text").await;
+        return print_diagram(context, name, version, "text").await;
     }
     match context.client.machine(name, version).await {
         Ok(definition) => context.output.value(&definition)?,

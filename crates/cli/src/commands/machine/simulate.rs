@@ -6,7 +6,7 @@ use quorate_machine::{Command, Definition, ProposeCommand, Registry, Reply, Trig
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::{Output, OutputFormat};
 
@@ -15,7 +15,7 @@ const ID: &str = "rehearsal";
 
 /// A row of the output of `check --run`: a step and the instance after it. `state` is `None` if the instance does not exist.
 #[derive(Serialize)]
-struct Played {
+struct StepResult {
     step: String,
     outcome: String,
     state: Option<String>,
@@ -24,7 +24,7 @@ struct Played {
 }
 
 /// The state machine on which `check --run` plays its steps, with one instance and a simulated clock.
-struct Stage<'a> {
+struct Simulation<'a> {
     registry: Registry,
     machine: &'a str,
     index: u64,
@@ -42,35 +42,40 @@ pub(super) fn run(
     definition: &Definition,
     context: Option<String>,
     steps: &str,
-) -> Result<Exit, Failure> {
-    let mut stage =
-        Stage { registry: Registry::new(), machine: definition.name(), index: 0, now_ms: 0, actor: None };
+) -> Result<Exit, CliError> {
+    let mut simulation = Simulation {
+        registry: Registry::new(),
+        machine: definition.name(),
+        index: 0,
+        now_ms: 0,
+        actor: None,
+    };
     let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
-    stage.apply(Command::Define { canonical_json, hash });
-    let create = Command::Create { machine: stage.machine.to_owned(), id: ID.to_owned(), context };
+    simulation.apply(Command::Define { canonical_json, hash });
+    let create = Command::Create { machine: simulation.machine.to_owned(), id: ID.to_owned(), context };
     let mut rows = Vec::new();
-    let mut rejected = stage.play("(new)", create, &mut rows);
+    let mut rejected = simulation.play("(new)", create, &mut rows);
     for step in split(steps) {
         if let Some(later) = step.strip_prefix('+') {
             let later = humantime::parse_duration(later).map_err(|error| {
-                Failure::usage(format!("--run: {step:?} is not a valid duration: {error}"))
+                CliError::usage(format!("--run: {step:?} is not a valid duration: {error}"))
                     .hint("write it as in +30m")
             })?;
-            stage.wait(step, u64::try_from(later.as_millis()).unwrap_or(u64::MAX), &mut rows);
+            simulation.wait(step, u64::try_from(later.as_millis()).unwrap_or(u64::MAX), &mut rows);
             continue;
         }
         let (actor, proposal) = match step.split_once(": ") {
             Some((actor, proposal)) if !actor.contains('{') => (Some(actor.to_owned()), proposal.trim()),
             _ => (None, step),
         };
-        stage.actor = actor;
+        simulation.actor = actor;
         let (event, data) =
             proposal.split_once(' ').map_or((proposal, None), |(event, data)| (event, Some(data.trim())));
         if let Some(data) = data {
             json_object(&format!("--run: {event}"), data)?;
         }
         let proposal = ProposeCommand {
-            machine: stage.machine.to_owned(),
+            machine: simulation.machine.to_owned(),
             id: ID.to_owned(),
             trigger: Trigger::Event(event.to_owned()),
             data: data.map(str::to_owned),
@@ -78,24 +83,24 @@ pub(super) fn run(
             roles: None,
         };
         let name = step.strip_suffix(data.unwrap_or_default()).unwrap_or(step).trim();
-        let reason = stage.play(name, Command::Propose(proposal), &mut rows);
+        let reason = simulation.play(name, Command::Propose(proposal), &mut rows);
         rejected = rejected.or(reason);
     }
     match output.format {
         OutputFormat::Json => output.value(&rows)?,
         OutputFormat::Jsonl => rows.iter().try_for_each(|row| output.value(row))?,
         OutputFormat::Table => {
-            let rows = rows.into_iter().map(Played::row).collect();
+            let rows = rows.into_iter().map(StepResult::row).collect();
             output.table(&["STEP", "OUTCOME", "STATE", "REVISION", "CONTEXT"], rows)?;
         }
     }
     match rejected {
-        Some(reason) => Err(Failure::new(Exit::Rejected, reason)),
+        Some(reason) => Err(CliError::new(Exit::Rejected, reason)),
         None => Ok(Exit::Ok),
     }
 }
 
-impl Stage<'_> {
+impl Simulation<'_> {
     fn next_entry(&mut self) -> Context {
         self.index += 1;
         Context {
@@ -113,7 +118,7 @@ impl Stage<'_> {
     }
 
     /// Applies a command. Returns the reason if it is rejected.
-    fn play(&mut self, step: &str, command: Command, rows: &mut Vec<Played>) -> Option<String> {
+    fn play(&mut self, step: &str, command: Command, rows: &mut Vec<StepResult>) -> Option<String> {
         let reply = self.apply(command);
         if let Reply::Rejected(rejected) = &reply {
             let code = rejected.reason.code().as_str();
@@ -126,7 +131,7 @@ impl Stage<'_> {
     }
 
     /// Advances the simulated clock by `later_ms`. Adds a row for each timeout that expires meanwhile.
-    fn wait(&mut self, step: &str, later_ms: u64, rows: &mut Vec<Played>) {
+    fn wait(&mut self, step: &str, later_ms: u64, rows: &mut Vec<StepResult>) {
         let until_ms = self.now_ms.saturating_add(later_ms);
         while let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= until_ms) {
             self.now_ms = at_ms;
@@ -140,19 +145,19 @@ impl Stage<'_> {
         self.now_ms = until_ms;
     }
 
-    fn row(&self, step: &str, outcome: String) -> Played {
+    fn row(&self, step: &str, outcome: String) -> StepResult {
         let (step, instance) = (step.to_owned(), self.registry.instance(self.machine, ID).ok());
         let Some(instance) = instance else {
-            return Played { step, outcome, state: None, revision: None, context: None };
+            return StepResult { step, outcome, state: None, revision: None, context: None };
         };
         let (revision, context) = (Some(instance.revision), Some(instance.context));
-        Played { step, outcome, state: Some(instance.state), revision, context }
+        StepResult { step, outcome, state: Some(instance.state), revision, context }
     }
 }
 
-impl Played {
+impl StepResult {
     fn row(self) -> Vec<String> {
-        let Played { step, outcome, state, revision, context } = self;
+        let StepResult { step, outcome, state, revision, context } = self;
         let revision = revision.map(|revision| revision.to_string()).unwrap_or_default();
         let context = context.map(|context| Value::Object(context).to_string()).unwrap_or_default();
         vec![step, outcome, state.unwrap_or_else(|| "(no instance)".to_owned()), revision, context]

@@ -4,8 +4,8 @@ use quorate_api::cluster::SettingValue;
 use quorate_api::meaning::Exit;
 
 use crate::commands::node::server::{ServerArgs, load};
-use crate::error::Failure;
-use crate::options::Common;
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::{Output, OutputFormat};
 
 #[derive(clap::Subcommand, Debug)]
@@ -14,9 +14,13 @@ pub(crate) enum ConfigCommand {
     Dump(ServerArgs),
 }
 
-pub(crate) fn run(output: &mut Output, common: &Common, command: &ConfigCommand) -> Result<Exit, Failure> {
-    let ConfigCommand::Dump(arguments) = command;
-    let settings = load(common, arguments)?.dump();
+pub(crate) fn run(
+    output: &mut Output,
+    global: &GlobalArgs,
+    command: &ConfigCommand,
+) -> Result<Exit, CliError> {
+    let ConfigCommand::Dump(args) = command;
+    let settings = load(global, args)?.dump();
     let settings = settings.into_iter().map(SettingValue::from);
     match output.format {
         OutputFormat::Json => output.value(&settings.collect::<Vec<_>>())?,

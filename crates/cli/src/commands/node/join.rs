@@ -18,31 +18,31 @@ use quorate_client::{Client, ClientConfig, ClientError, Endpoint, FailureKind};
 use quorate_server::{Listeners, Origin, ServerConfig};
 use quorate_tls::Tls;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::note;
 
 /// Handles `--join`: adds this node to the cluster unless it is a member already, and stores its id in `config`.
 /// After a join, returns the peer socket, which is already bound to the port that was announced to the cluster.
-pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure> {
-    let note_file = config.node.data_dir.join(NOTE_FILE);
+pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliError> {
+    let marker = config.node.data_dir.join(MARKER_FILE);
     let Some(member) = config.cluster.join.clone() else {
-        refuse_unfinished(config, &note_file)?;
+        refuse_unfinished(config, &marker)?;
         return Ok(Listeners::default());
     };
-    if config.joined().map_err(|error| Failure::new(Exit::Error, error.to_string()))?.is_some() {
+    if config.joined().map_err(|error| CliError::new(Exit::Error, error.to_string()))?.is_some() {
         // The join is complete, so remove the marker file `JOINING`. A failure to remove it does no harm.
-        let _ = std::fs::remove_file(note_file);
+        let _ = std::fs::remove_file(marker);
         note(
             "this node is a member of its cluster already: --join only helps it to find members that have moved",
         );
         return Ok(Listeners::default());
     }
-    let asked_before = std::fs::read_to_string(&note_file).ok();
+    let asked_before = std::fs::read_to_string(&marker).ok();
     let listener = bind(&config.listen.peer, asked_before.as_deref())?;
     let address = listener.local_addr();
-    let address = address.map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+    let address = address.map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     let told = config.advertised_peer(address).ok_or_else(|| {
-        Failure::usage(format!("the other nodes cannot connect to {address}"))
+        CliError::usage(format!("the other nodes cannot connect to {address}"))
             .hint("give the address that they can use with --advertise-peer HOST:PORT, or listen on one with --listen-peer HOST:PORT")
     })?;
     // The join request uses the node's own certificate as its TLS client certificate.
@@ -57,8 +57,8 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
         note(&format!(
             "node {id} of cluster {cluster}, reached at {told}: a member already, so it only gets its data"
         ));
-        write_note(&note_file, &told).map_err(|error| unwritable(config, &error))?;
-        config.join_as(id, &cluster).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        write_marker(&marker, &told).map_err(|error| unwritable(config, &error))?;
+        config.join_as(id, &cluster).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
         return Ok(Listeners { peer: Some(listener), api: None });
     }
     let understood = Level::supported_with(quorate_machine::MAX_FEATURE_LEVEL);
@@ -71,40 +71,42 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, Failure
         max_feature_level: Some(understood.machine.into()),
         max_engine_level: Some(understood.engine.into()),
     };
-    write_note(&note_file, &add.peer).map_err(|error| unwritable(config, &error))?;
+    write_marker(&marker, &add.peer).map_err(|error| unwritable(config, &error))?;
     let added = match client.add_member(&add).await {
         Err(error) if error.applied() == WasApplied::Unknown => found_added(&client, add, error).await?,
         Err(error @ ClientError::Refused { .. }) => {
             // The join was refused, so remove the marker file `JOINING` if this run created it.
             if asked_before.is_none() {
-                let _ = std::fs::remove_file(&note_file);
+                let _ = std::fs::remove_file(&marker);
             }
             return Err(error.into());
         }
         told => told?,
     };
     note(&format!("node {} of cluster {}, reached at {told}", added.id, added.cluster));
-    config.join_as(added.id, &added.cluster).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+    config
+        .join_as(added.id, &added.cluster)
+        .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     Ok(Listeners { peer: Some(listener), api: None })
 }
 
 /// Refuses to start a node without `--join` if an earlier `--join` was not finished.
-fn refuse_unfinished(config: &mut ServerConfig, note_file: &Path) -> Result<(), Failure> {
-    if note_file.exists()
-        && config.joined().map_err(|error| Failure::new(Exit::Error, error.to_string()))?.is_none()
+fn refuse_unfinished(config: &mut ServerConfig, marker: &Path) -> Result<(), CliError> {
+    if marker.exists()
+        && config.joined().map_err(|error| CliError::new(Exit::Error, error.to_string()))?.is_none()
     {
         let directory = config.node.data_dir.display();
         if !config.cluster.members.is_empty() {
             let what = format!(
                 "cluster.members is set, but the data directory {directory} belongs to a node that joined a running cluster with --join"
             );
-            return Err(Failure::usage(what).hint(
+            return Err(CliError::usage(what).hint(
                 "remove cluster.members from the settings, because the node knows the members from its data; set listen.api and listen.peer instead",
             ));
         }
         // Refuse to start. Without `--join`, this node would create a new cluster, but it may already be a member of the cluster that it tried to join.
         let what = format!("the data directory {directory} belongs to a node that was joining a cluster");
-        return Err(Failure::new(Exit::Error, what).hint(
+        return Err(CliError::new(Exit::Error, what).hint(
             "start it with --join and the address of a member, as before, or use another data directory",
         ));
     }
@@ -115,7 +117,7 @@ fn refuse_unfinished(config: &mut ServerConfig, note_file: &Path) -> Result<(), 
 ///
 /// `asked_before` is the address that this node used in an earlier, interrupted attempt to join. The cluster may have registered that address. So if
 /// `address` has port 0 (any port), the earlier port is tried first.
-fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failure> {
+fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, CliError> {
     let port_of = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
     if let Some((host, "0")) = address.rsplit_once(':')
         && let Some(port) = asked_before.and_then(port_of)
@@ -124,11 +126,11 @@ fn bind(address: &str, asked_before: Option<&str>) -> Result<TcpListener, Failur
         return Ok(listener);
     }
     bind_listener(address)
-        .map_err(|error| Failure::new(Exit::Error, format!("cannot listen on {address}: {error}")))
+        .map_err(|error| CliError::new(Exit::Error, format!("cannot listen on {address}: {error}")))
 }
 
 /// Writes the address of this node to the file JOINING, with an fsync.
-fn write_note(note: &Path, address: &str) -> std::io::Result<()> {
+fn write_marker(note: &Path, address: &str) -> std::io::Result<()> {
     if let Some(directory) = note.parent() {
         // Create the data directory with access for its owner only. A normal start of a node uses the same permissions.
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -152,11 +154,11 @@ async fn existing_member(
     client: &Client,
     peer: &str,
     id: Option<u64>,
-) -> Result<Option<MemberAdded>, Failure> {
+) -> Result<Option<MemberAdded>, CliError> {
     let status = status_when_up(client).await?;
     if let Some(running) = status.members.iter().find(|member| member.peer.as_deref() == Some(peer)) {
         let what = format!("node {} has the address {peer}, and is running", running.id);
-        return Err(Failure::usage(what).hint("give this node another address with --advertise-peer"));
+        return Err(CliError::usage(what).hint("give this node another address with --advertise-peer"));
     }
     let mut silent = status.failed.iter().filter(|member| id.is_none_or(|id| id == member.id));
     let found = silent.find(|member| member.peer.as_deref() == Some(peer));
@@ -178,15 +180,15 @@ async fn status_when_up(client: &Client) -> Result<ClusterStatus, ClientError> {
                 if !std::mem::replace(&mut is_told, true) {
                     note(&format!("waiting for the member in --join: {error}"));
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             status => return status,
         }
     }
 }
 
-fn unwritable(config: &ServerConfig, error: &std::io::Error) -> Failure {
-    Failure::new(
+fn unwritable(config: &ServerConfig, error: &std::io::Error) -> CliError {
+    CliError::new(
         Exit::Error,
         format!("cannot write the data directory {}: {error}", config.node.data_dir.display()),
     )
@@ -208,17 +210,17 @@ async fn found_added(
             add.id = Some(id);
             return client.add_member(&add).await;
         }
-        if begin.elapsed() > LOST_PATIENCE {
+        if begin.elapsed() > JOIN_CONFIRM_TIMEOUT {
             return Err(lost);
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The name of the marker file for an unfinished join. The file contains the peer address that the node announced to the cluster.
-const NOTE_FILE: &str = "JOINING";
+const MARKER_FILE: &str = "JOINING";
 /// How long to wait for this node to appear as a member if the answer to its join request was lost.
 /// It exceeds the leader's timeout for that request.
-const LOST_PATIENCE: Duration = Duration::from_secs(12);
+const JOIN_CONFIRM_TIMEOUT: Duration = Duration::from_secs(12);
 /// The pause between two reads of the cluster's member list, while this node waits to appear in that list.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -8,9 +8,9 @@ use quorate_wal::RealDisk;
 use quorate_wal::inspect::{Finding, FindingState, Totals, inspect};
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::stderr::{note, warn};
-use crate::output::{Output, OutputFormat, counted, number};
+use crate::output::{Output, OutputFormat, number, pluralize};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum LogCommand {
@@ -26,7 +26,7 @@ pub(crate) enum LogCommand {
 
 /// One item that `log inspect` found in the data directory, for the JSON output.
 #[derive(Serialize)]
-struct FoundJson<'a> {
+struct FindingJson<'a> {
     file: &'a str,
     offset: u64,
     state: &'static str,
@@ -36,7 +36,7 @@ struct FoundJson<'a> {
 /// The JSON output of `log inspect`.
 #[derive(Serialize)]
 struct InspectionJson<'a> {
-    findings: Vec<FoundJson<'a>>,
+    findings: Vec<FindingJson<'a>>,
     totals: TotalsJson,
 }
 
@@ -55,33 +55,33 @@ struct TotalsJson {
     level: u16,
 }
 
-pub(crate) fn run(output: &mut Output, command: LogCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(output: &mut Output, command: LogCommand) -> Result<Exit, CliError> {
     let LogCommand::Inspect { dir, entries } = command;
     let directory = data_directory(&dir)?;
     let disk =
-        RealDisk::read_only(&directory).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        RealDisk::read_only(&directory).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     let (mut written, mut found) = (Ok(()), Vec::new());
     let mut torn = 0_u64;
     let totals = inspect(&disk, entries, &mut |finding| {
         torn += u64::from(finding.state == FindingState::Torn);
         match output.format {
             OutputFormat::Table if written.is_ok() => written = output.line(&finding.to_string()),
-            OutputFormat::Jsonl if written.is_ok() => written = output.value(&FoundJson::from(finding)),
+            OutputFormat::Jsonl if written.is_ok() => written = output.value(&FindingJson::from(finding)),
             OutputFormat::Json => found.push(finding.clone()),
             OutputFormat::Table | OutputFormat::Jsonl => {}
         }
     });
     written?;
-    let totals = totals.map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+    let totals = totals.map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     if output.format == OutputFormat::Json {
-        let findings = found.iter().map(FoundJson::from).collect();
+        let findings = found.iter().map(FindingJson::from).collect();
         output.value(&InspectionJson { findings, totals: TotalsJson::from(&totals) })?;
     }
     conclude(&totals, torn)
 }
 
 /// Writes a summary to stderr and determines the exit code.
-fn conclude(totals: &Totals, torn: u64) -> Result<Exit, Failure> {
+fn conclude(totals: &Totals, torn: u64) -> Result<Exit, CliError> {
     note(&format!(
         "segments {}, batches {}, entries {}, hard states {}",
         number(totals.segments),
@@ -96,7 +96,7 @@ fn conclude(totals: &Totals, torn: u64) -> Result<Exit, Failure> {
     }
     if totals.newer > 0 {
         let what = format!("a newer version of Quorate wrote {} files of this directory", totals.newer);
-        return Err(Failure::new(Exit::Error, what)
+        return Err(CliError::new(Exit::Error, what)
             .hint("use the newer version; this one cannot tell whether anything is damaged"));
     }
     if let Err(too_new) =
@@ -105,23 +105,25 @@ fn conclude(totals: &Totals, torn: u64) -> Result<Exit, Failure> {
         warn(&format!("`quorate server` of this version does not start here: {too_new}"));
     }
     if totals.damages > 0 {
-        let what =
-            format!("{} damaged: the node will not start", counted(totals.damages, "place is", "places are"));
-        return Err(Failure::new(Exit::Error, what).hint(REPLACE_HINT));
+        let what = format!(
+            "{} damaged: the node will not start",
+            pluralize(totals.damages, "place is", "places are")
+        );
+        return Err(CliError::new(Exit::Error, what).hint(REPLACE_HINT));
     }
     if totals.repairables > 0 {
         let what = format!(
             "{} damaged, {} lost on this disk: the node starts and asks its peers for them",
-            counted(totals.repairables, "place is", "places are"),
-            counted(totals.lost_entries, "entry is", "entries are")
+            pluralize(totals.repairables, "place is", "places are"),
+            pluralize(totals.lost_entries, "entry is", "entries are")
         );
-        return Err(Failure::new(Exit::Error, what).hint("check the disk: it may damage more files"));
+        return Err(CliError::new(Exit::Error, what).hint("check the disk: it may damage more files"));
     }
     Ok(Exit::Ok)
 }
 
-impl<'a> From<&'a Finding> for FoundJson<'a> {
-    fn from(finding: &'a Finding) -> FoundJson<'a> {
+impl<'a> From<&'a Finding> for FindingJson<'a> {
+    fn from(finding: &'a Finding) -> FindingJson<'a> {
         let state = match finding.state {
             FindingState::Good => "good",
             FindingState::Torn => "torn",
@@ -129,7 +131,7 @@ impl<'a> From<&'a Finding> for FoundJson<'a> {
             FindingState::Damaged => "damaged",
             FindingState::Newer => "newer",
         };
-        FoundJson { file: &finding.file, offset: finding.offset, state, what: &finding.what }
+        FindingJson { file: &finding.file, offset: finding.offset, state, what: &finding.what }
     }
 }
 
@@ -153,7 +155,7 @@ impl From<&Totals> for TotalsJson {
 }
 
 /// The data directory of a node. The user may also name the directory of the segments inside of it.
-fn data_directory(dir: &Path) -> Result<PathBuf, Failure> {
+fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
     // A damaged data directory may lack some files, so any one of the files `NODE`, `LOG` and `PEERS` is enough to recognise a data directory.
     let is_data =
         |directory: &Path| [IDENTITY, "LOG", "PEERS"].iter().any(|name| directory.join(name).is_file());
@@ -163,12 +165,12 @@ fn data_directory(dir: &Path) -> Result<PathBuf, Failure> {
     if let Some(parent) = dir.parent().filter(|parent| is_data(parent)) {
         return Ok(parent.to_owned());
     }
-    let inside = std::fs::read_dir(dir).map_err(|error| Failure::file(dir, "read", &error))?;
+    let inside = std::fs::read_dir(dir).map_err(|error| CliError::file(dir, "read", &error))?;
     let nodes = inside.flatten().map(|entry| entry.path()).filter(|path| is_data(path));
     let mut nodes = nodes.map(|path| path.display().to_string()).collect::<Vec<_>>();
     nodes.sort();
     let what = format!("{} is not the data directory of a node: it has no file {IDENTITY}", dir.display());
-    let failure = Failure::new(Exit::Error, what);
+    let failure = CliError::new(Exit::Error, what);
     Err(match nodes.first() {
         Some(node) => {
             failure.hint(format!("`quorate dev` keeps each node in a subdirectory, such as {node}"))

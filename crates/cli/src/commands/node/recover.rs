@@ -11,7 +11,7 @@ use quorate::recovery::{Found, Loss, Recovered, Survey, Survivor};
 use quorate_api::meaning::Exit;
 use serde::Serialize;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::stderr::note;
 
@@ -73,17 +73,17 @@ struct RecoveredJson {
     settings: String,
 }
 
-pub(crate) fn run(output: &mut Output, arguments: &RecoverArgs) -> Result<Exit, Failure> {
-    let survey = Survey::of(&arguments.dirs, quorate_machine::MAX_FEATURE_LEVEL);
-    let Some(into) = &arguments.into else { return tell(output, &survey, &arguments.dirs) };
-    let named = arguments.give_up.as_deref().unwrap_or_default();
+pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliError> {
+    let survey = Survey::of(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL);
+    let Some(into) = &args.into else { return tell(output, &survey, &args.dirs) };
+    let named = args.give_up.as_deref().unwrap_or_default();
     let give_up = ClusterId::parse(named).ok_or_else(|| {
-        Failure::usage(format!("--give-up {named}: a cluster id has 32 hex digits"))
+        CliError::usage(format!("--give-up {named}: a cluster id has 32 hex digits"))
             .hint("`quorate recover DIR...` shows the id, and the writes that may be lost")
     })?;
     let recovered = survey.recover(into, give_up);
     let recovered = recovered.map_err(|error| {
-        Failure::new(Exit::Error, error.to_string())
+        CliError::new(Exit::Error, error.to_string())
             .hint("`quorate recover DIR...` shows the state of each directory")
     })?;
     show_cluster(
@@ -98,7 +98,7 @@ pub(crate) fn show_cluster(
     output: &mut Output,
     recovered: &Recovered,
     remark: &str,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CliError> {
     let settings = write_settings(recovered)?;
     if !output.is_table() {
         output.value(&RecoveredJson {
@@ -124,7 +124,7 @@ pub(crate) fn show_cluster(
 
 /// Prints the state of each surviving node's data directory. If these directories can still be recovered into a new cluster, also prints the
 /// `quorate recover` command for that.
-fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, Failure> {
+fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, CliError> {
     let refused = survey.check(None).err().map(|refusal| refusal.to_string());
     let best = survey.best();
     let loss = survey.loss();
@@ -142,7 +142,7 @@ fn tell(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, 
         })?;
     }
     if let Some(refused) = refused {
-        return Err(Failure::new(Exit::Error, refused));
+        return Err(CliError::new(Exit::Error, refused));
     }
     if let Some(mark) = survey.mark() {
         note(&format!(
@@ -232,7 +232,7 @@ fn survivor_json(survivor: &Survivor) -> SurvivorJson {
 }
 
 /// Writes the settings for the first node of the new cluster into its data directory.
-fn write_settings(recovered: &Recovered) -> Result<PathBuf, Failure> {
+fn write_settings(recovered: &Recovered) -> Result<PathBuf, CliError> {
     let Recovered { token, node, directory, .. } = recovered;
     let path = directory.join(SETTINGS_FILE);
     let whole = directory.canonicalize().unwrap_or_else(|_| directory.clone());
@@ -248,7 +248,7 @@ fn write_settings(recovered: &Recovered) -> Result<PathBuf, Failure> {
         // The token is a secret, so only the owner can read the file.
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-        written.map_err(|error| Failure::file(&path, "write", &error))?;
+        written.map_err(|error| CliError::file(&path, "write", &error))?;
     }
     Ok(path)
 }

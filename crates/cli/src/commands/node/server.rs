@@ -9,10 +9,10 @@ use quorate_server::{ConfigError, Override, RunningServer, Server, ServerConfig,
 use tokio::sync::oneshot;
 
 use crate::commands::node::join::join;
-use crate::error::Failure;
-use crate::options::Common;
+use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::stderr::{note, warn};
-use crate::signals::{SignalRequest, Signals, stop_at_once};
+use crate::signals::{SignalRequest, Signals, exit_now};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ServerArgs {
@@ -60,13 +60,13 @@ pub(crate) struct ServerArgs {
 /// The default file of settings.
 const DEFAULT_FILE: &str = "quorate.toml";
 
-pub(crate) async fn run(common: &Common, arguments: &ServerArgs) -> Result<Exit, Failure> {
-    let mut config = load(common, arguments)?;
+pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, CliError> {
+    let mut config = load(global, args)?;
     start_log(&config.log_level, config.log_format);
-    warn_of_open_directory(&config.node.data_dir);
+    warn_if_writable(&config.node.data_dir);
     let mut signals = Signals::new()?;
     let (stop_all, mut all_stop) = oneshot::channel();
-    if arguments.attached {
+    if args.attached {
         std::thread::spawn(|| read_stdin(stop_all));
     }
     let listeners = tokio::select! {
@@ -75,7 +75,7 @@ pub(crate) async fn run(common: &Common, arguments: &ServerArgs) -> Result<Exit,
     };
     let scheme = if config.certs.is_some() { "https" } else { "http" };
     let running = Server::start_on(config, listeners).await.map_err(|error| start_failure(&error))?;
-    if !arguments.attached {
+    if !args.attached {
         let (api, peer) = (running.api_address(), running.peer_address());
         note(&format!("quorate server: clients {scheme}://{api}, peers {peer}"));
     }
@@ -97,11 +97,11 @@ pub(crate) async fn run(common: &Common, arguments: &ServerArgs) -> Result<Exit,
     };
     tokio::select! {
         () = running.shutdown() => {}
-        () = signals.stop() => stop_at_once(),
+        () = signals.stop() => exit_now(),
     }
     match failed {
         None => Ok(Exit::Ok),
-        Some(cause) => Err(Failure::new(Exit::Error, cause.to_string())),
+        Some(cause) => Err(CliError::new(Exit::Error, cause.to_string())),
     }
 }
 
@@ -116,11 +116,10 @@ fn read_stdin(stop: oneshot::Sender<()>) {
     std::process::exit(i32::from(Exit::Error.code()))
 }
 
-pub(super) fn load(common: &Common, arguments: &ServerArgs) -> Result<ServerConfig, Failure> {
+pub(super) fn load(global: &GlobalArgs, args: &ServerArgs) -> Result<ServerConfig, CliError> {
     let default = Path::new(DEFAULT_FILE);
-    let file: Option<PathBuf> =
-        arguments.config.clone().or_else(|| default.is_file().then(|| default.to_owned()));
-    ServerConfig::load(file.as_deref(), environment(), &overrides(common, arguments)?).map_err(invalid)
+    let file: Option<PathBuf> = args.config.clone().or_else(|| default.is_file().then(|| default.to_owned()));
+    ServerConfig::load(file.as_deref(), environment(), &overrides(global, args)?).map_err(invalid)
 }
 
 /// The environment variables of the process, without those that are not valid UTF-8.
@@ -131,41 +130,41 @@ pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
 
 /// The failure for invalid settings.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(crate) fn invalid(error: ConfigError) -> Failure {
-    Failure::usage(error.errors.join("\n")).hint(
+pub(crate) fn invalid(error: ConfigError) -> CliError {
+    CliError::usage(error.errors.join("\n")).hint(
         "docs/cli.md lists the sources of settings: the file, variables such as QUORATE_NODE__ID, and flags",
     )
 }
 
-fn overrides(common: &Common, arguments: &ServerArgs) -> Result<Vec<Override>, Failure> {
+fn overrides(global: &GlobalArgs, args: &ServerArgs) -> Result<Vec<Override>, CliError> {
     let named = [
-        ("node.id", "--id", arguments.id.map(|id| id.to_string())),
-        ("node.data_dir", "--data-dir", arguments.data_dir.clone()),
-        ("listen.api", "--listen-api", arguments.listen_api.clone()),
-        ("listen.peer", "--listen-peer", arguments.listen_peer.clone()),
-        ("advertise.api", "--advertise-api", arguments.advertise_api.clone()),
-        ("advertise.peer", "--advertise-peer", arguments.advertise_peer.clone()),
-        ("cluster.join", "--join", arguments.join.clone()),
-        ("listen.insecure", "--insecure", arguments.insecure.then(|| "true".to_owned())),
-        ("tls.certs", "--certs", common.certs().map(|directory| directory.display().to_string())),
-        ("log.level", "--log-level", arguments.log_level.clone()),
-        ("log.format", "--log-format", arguments.log_format.clone()),
+        ("node.id", "--id", args.id.map(|id| id.to_string())),
+        ("node.data_dir", "--data-dir", args.data_dir.clone()),
+        ("listen.api", "--listen-api", args.listen_api.clone()),
+        ("listen.peer", "--listen-peer", args.listen_peer.clone()),
+        ("advertise.api", "--advertise-api", args.advertise_api.clone()),
+        ("advertise.peer", "--advertise-peer", args.advertise_peer.clone()),
+        ("cluster.join", "--join", args.join.clone()),
+        ("listen.insecure", "--insecure", args.insecure.then(|| "true".to_owned())),
+        ("tls.certs", "--certs", global.certs().map(|directory| directory.display().to_string())),
+        ("log.level", "--log-level", args.log_level.clone()),
+        ("log.format", "--log-format", args.log_format.clone()),
     ];
     let named = named.into_iter().filter_map(|(key, flag, value)| {
         Some(Ok(Override { key: key.to_owned(), value: value?, flag: flag.to_owned() }))
     });
-    let free = arguments.overrides.iter().map(|text| match text.split_once('=') {
+    let free = args.overrides.iter().map(|text| match text.split_once('=') {
         Some((key, value)) => {
             Ok(Override { key: key.to_owned(), value: value.to_owned(), flag: format!("--set {key}") })
         }
-        None => Err(Failure::usage(format!("--set {text}: the `=` is missing"))
+        None => Err(CliError::usage(format!("--set {text}: the `=` is missing"))
             .hint("write it as in --set listen.api=127.0.0.1:7480")),
     });
     free.chain(named).collect()
 }
 
 /// Warns if other users of the machine can change the data directory. A directory that the node creates itself has safe permissions.
-pub(crate) fn warn_of_open_directory(directory: &Path) {
+pub(crate) fn warn_if_writable(directory: &Path) {
     let mode =
         std::fs::metadata(directory).map(|found| found.permissions().mode() & 0o777).unwrap_or_default();
     if mode & 0o022 != 0 {
@@ -197,10 +196,10 @@ fn status_line(running: &RunningServer) -> String {
 }
 
 /// The failure of a node that does not start.
-pub(crate) fn start_failure(error: &StartError) -> Failure {
+pub(crate) fn start_failure(error: &StartError) -> CliError {
     let exit = match error {
         StartError::Config(_) => Exit::Usage,
         StartError::Listen { .. } | StartError::Node(_) => Exit::Error,
     };
-    Failure::new(exit, error.to_string())
+    CliError::new(exit, error.to_string())
 }

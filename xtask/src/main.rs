@@ -1,64 +1,60 @@
-//! `cargo xtask COMMAND`: the checks and tools of the repository.
+//! `cargo xtask`: the repository checks that no standard tool provides, and developer commands.
 
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+mod crate_graph;
+mod links;
 
-use anyhow::{Result, bail};
-use xtask::{golden, graph, licences, tidy, verify};
+use std::path::Path;
+use std::process::Command;
 
-const USAGE: &str = "cargo xtask COMMAND
-  tidy                    check the rules of docs/style.md that neither the compiler nor clippy checks
-  licences                check licences, banned packages and duplicate versions, offline
-  verify                  run all quick checks: format, tidy, licences, clippy, docs
-  fix                     let clippy and rustfmt correct the files
-  golden [FILE] [--update]  run the golden scripts; --update writes the new output and shows the difference
-  proto                   compile the .proto file of the gRPC interface
-  hash [--update]         print the hashes that tie format documents to their code; --update writes them
-  graph                   print the crates with their dependencies and sizes";
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
 
-fn main() -> ExitCode {
-    match run() {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("xtask: {error:#}");
-            ExitCode::FAILURE
+/// Repository checks and developer commands.
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Check the dependencies between crates and the links in the documentation
+    Tidy,
+    /// Run the golden scripts of the Raft protocol
+    Golden {
+        /// Run only the scripts whose path contains this text
+        filter: Option<String>,
+        /// Rewrite the expected output and show the diff
+        #[arg(long)]
+        update: bool,
+    },
+}
+
+fn main() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
+    match Task::parse() {
+        Task::Tidy => tidy(root),
+        Task::Golden { filter, update } => {
+            let mut test = Command::new(env!("CARGO"));
+            test.args(["test", "-p", "quorate-raft", "--test", "it", "golden", "--", "--nocapture"]);
+            test.envs(filter.map(|filter| ("QUORATE_GOLDEN_FILE", filter)));
+            test.envs(update.then_some(("QUORATE_GOLDEN_UPDATE", "1")));
+            run(test.current_dir(root))?;
+            if update {
+                run(Command::new("git").args(["--no-pager", "diff", "--", "*golden*"]).current_dir(root))?;
+            }
+            Ok(())
         }
     }
 }
 
-/// Runs the command. Returns whether it succeeded.
-fn run() -> Result<bool> {
-    let root = root();
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    match words.as_slice() {
-        ["tidy"] => tidy::report(&root),
-        ["licences"] => licences::report(&root),
-        ["verify"] => verify::verify(&root),
-        ["fix"] => verify::fix(&root),
-        ["golden", rest @ ..] => golden::run(&root, rest),
-        ["hash"] => tidy::docs::print_hashes(&root, false),
-        ["hash", "--update"] => tidy::docs::print_hashes(&root, true),
-        ["graph"] => graph::print(&root),
-        ["proto"] => {
-            // Regenerate the protobuf descriptor by running a test. Only tests can use the protobuf compiler, because it is a dev-dependency.
-            let mut command = std::process::Command::new("cargo");
-            command.args(["test", "-p", "quorate-server", "--lib", "the_descriptor_is_that_of_the_source"]);
-            Ok(command.env("QUORATE_PROTO_UPDATE", "1").current_dir(&root).status()?.success())
-        }
-        [] | ["help" | "--help" | "-h"] => {
-            println!("{USAGE}");
-            Ok(true)
-        }
-        _ => bail!("unknown command: {}\n{USAGE}", words.join(" ")),
+fn tidy(root: &Path) -> Result<()> {
+    let mut problems = crate_graph::check(root)?;
+    problems.extend(links::check(root)?);
+    for problem in &problems {
+        eprintln!("{problem}");
     }
+    ensure!(problems.is_empty(), "{} problems", problems.len());
+    Ok(())
 }
 
-/// The root directory of the workspace. `CARGO_MANIFEST_DIR` is read at run time, so that a binary built in another checkout
-/// still checks the current one.
-fn root() -> PathBuf {
-    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    let package = Path::new(&package);
-    package.parent().unwrap_or(package).to_owned()
+fn run(command: &mut Command) -> Result<()> {
+    let status = command.status().with_context(|| format!("cannot run {command:?}"))?;
+    ensure!(status.success(), "{command:?} failed: {status}");
+    Ok(())
 }

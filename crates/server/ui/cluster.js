@@ -159,7 +159,7 @@ function showWriter(place) {
   const result = wrong ? bad : checked ? [`The cluster has all of the first ${number(checked)}. `, good] : "";
   put(place,
     make("p", { class: "hint" }, "Let the page change an instance all the time, and kill or pause nodes meanwhile."),
-    make("div", { class: "row" }, make("button", { "data-writes": "true" }, on ? "Stop the changes" : runs ? "Waiting for the last answer" : "Change an instance all the time"),
+    make("div", { class: "row" }, make("button", { "data-writes": "true" }, on ? "Stop the changes" : runs ? "Waiting for the last answer" : "Start write load"),
       acknowledged ? make("span", { role: "status" }, `${number(acknowledged)} changes acknowledged. `, result, ` The longest took ${milliseconds(longest * 1000)}. `, instanceLink("lifecycle", id)) : ""),
   );
 }

@@ -1,29 +1,21 @@
 //! Measures throughput and latency of Quorate: three node processes over loopback, with fsync. Each caller waits for its answer
 //! before it proposes again. The results are compared with the floor: replication without consensus, measured in the same run.
 
-mod compare;
-mod day;
-mod embedded;
-mod failover;
-mod floor;
-mod machine;
-mod node;
-mod paused_leader;
-mod pressure;
-mod processes;
-mod production;
-mod reads;
-mod replies;
+mod capacity;
+mod faults;
+mod harness;
 mod report;
-mod resets;
-mod server;
-mod slow_clients;
-mod slow_link;
+mod throughput;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
+
+use crate::capacity::{day, machine, replies};
+use crate::faults::{failover, paused_leader, pressure, resets, slow_clients};
+use crate::harness::{embedded, node, process, server};
+use crate::throughput::{compare, floor, reads};
 
 /// mimalloc is faster here than the allocator of the C library, because most allocations are freed by another thread.
 #[global_allocator]
@@ -147,7 +139,7 @@ fn main() -> Result<()> {
         What::SlowClients(load) => in_fresh_dir(&load, slow_clients::measure),
         What::Watchers(load) => in_fresh_dir(&load, slow_clients::measure_watchers),
         What::PausedLeader(args) => {
-            let dir = processes::fresh_dir(&args.dir)?;
+            let dir = process::fresh_dir(&args.dir)?;
             let result = paused_leader::measure(&args, &dir);
             std::fs::remove_dir_all(&dir)?;
             result
@@ -156,19 +148,19 @@ fn main() -> Result<()> {
         What::Reads(load) => in_fresh_dir(&load, reads::measure),
         What::Replies(load) => in_fresh_dir(&load, replies::measure),
         What::Machine(args) => {
-            let dir = processes::fresh_dir(&args.dir)?;
+            let dir = process::fresh_dir(&args.dir)?;
             let result = machine::measure(&args, &dir);
             std::fs::remove_dir_all(&dir)?;
             result
         }
         What::Compare(args) => {
-            let dir = processes::fresh_dir(&args.dir)?;
+            let dir = process::fresh_dir(&args.dir)?;
             let result = compare::compare(&args, &dir);
             std::fs::remove_dir_all(&dir)?;
             result
         }
         What::Failover(args) => {
-            let dir = processes::fresh_dir(&args.dir)?;
+            let dir = process::fresh_dir(&args.dir)?;
             let result = failover::measure(&args, &dir);
             std::fs::remove_dir_all(&dir)?;
             result
@@ -182,7 +174,7 @@ fn main() -> Result<()> {
 
 /// Runs a measurement in a new directory, and removes the directory afterwards.
 fn in_fresh_dir(load: &Load, run: impl FnOnce(&Load, &std::path::Path) -> Result<()>) -> Result<()> {
-    let dir = processes::fresh_dir(&load.dir)?;
+    let dir = process::fresh_dir(&load.dir)?;
     let result = run(load, &dir);
     std::fs::remove_dir_all(&dir)?;
     result

@@ -35,38 +35,23 @@
 //!
 //! Reading order of the source: [`Node`] (`node.rs`), `mail.rs`, `runtime.rs`, `workers.rs`, `start.rs`.
 
-mod backup;
-mod bootstrap;
-mod clock;
 mod config;
-mod directory;
 mod error;
-mod inbox_budget;
 #[cfg(feature = "json")]
 mod json;
-mod known_peers;
-mod mail;
-mod metrics;
+mod net;
 mod node;
-mod operating;
-mod peers;
 pub mod recovery;
 mod runtime;
-mod snapshot_workers;
-mod start;
 mod status;
-mod tickets;
-mod traces;
-mod watch;
-mod workers;
+mod telemetry;
 
-pub use backup::{Backup, BackupError};
 pub use bytes::Bytes;
 pub use config::{Config, Reads};
 pub use error::{NodeError, StartError, StatusError};
 #[cfg(feature = "json")]
 pub use json::Json;
-pub use metrics::{Metrics, SharedHistogram};
+pub use node::backup::{Backup, BackupError};
 pub use node::{Node, NodeBuilder, Pending, Proposal, Proposed, Stale};
 pub use quorate_raft::level::Level;
 pub use quorate_raft::membership::ClusterRefusal;
@@ -81,6 +66,7 @@ pub use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, 
 pub use quorate_replica::status::Histogram;
 pub use quorate_transport::bind_listener;
 pub use quorate_wal::error::LogError;
-pub use start::{founded_alone, identity_in};
+pub use runtime::start::{founded_alone, identity_in};
 pub use status::{MemberStatus, NodeStatus, PeerStatus};
-pub use traces::ProposalTrace;
+pub use telemetry::metrics::{Metrics, SharedHistogram};
+pub use telemetry::traces::ProposalTrace;

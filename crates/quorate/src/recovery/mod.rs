@@ -7,9 +7,9 @@
 //!
 //! [`restore`] makes a new cluster from a backup in the same way.
 
+mod checks;
 mod restore;
 mod survey;
-mod verdict;
 
 use std::fs::File;
 use std::io;
@@ -23,12 +23,12 @@ use quorate_wal::{Founding, GivenUp, LogError, RealDisk, Wanted, found, owner_of
 
 use crate::config::Config;
 use crate::error::StartError;
-use crate::known_peers::random_u128;
-use crate::start::token_hash;
+use crate::net::identity::random_u128;
+use crate::runtime::start::token_hash;
 
+pub use checks::{Loss, Refusal};
 pub use restore::restore;
 pub use survey::{Found, Survey, Survivor};
-pub use verdict::{Loss, Refusal};
 
 /// The new cluster that a recovery or a restore has created.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,0 +1,5 @@
+//! Memory use and pauses with a large state or a long log.
+
+pub(crate) mod day;
+pub(crate) mod machine;
+pub(crate) mod replies;

@@ -1,0 +1,200 @@
+//! Measures the write gap after `kill -9` of the leader, for Quorate and etcd with default settings.
+//!
+//! Both get the same client. It starts a gRPC write every few milliseconds, alternating between the two
+//! followers, without waiting for earlier ones. So no client timeout or backoff is part of the result.
+//! The gap runs from the kill to the first acknowledgement of a write that was sent after the leader's
+//! process had ended.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use quorate_client::{Client, ClientConfig, Endpoint};
+use tokio::task::JoinSet;
+use tonic_prost::ProstCodec;
+
+use crate::harness::server;
+use crate::throughput::compare::{self, Stub};
+
+/// The flags of `quorate-bench failover`.
+#[derive(clap::Args)]
+pub(crate) struct FailoverArgs {
+    /// How often each system loses its leader. Each round uses a new cluster.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Restart a follower first, and kill the leader as soon as that follower serves writes again.
+    #[arg(long)]
+    after_restart: bool,
+    /// Where the nodes keep their data while they run.
+    #[arg(long, default_value = ".")]
+    pub(crate) dir: PathBuf,
+}
+
+/// Runs the rounds, and prints each gap, the medians and their ratio.
+pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
+    let version = Command::new("etcd").arg("--version").output();
+    let version = version.context("running etcd (Debian: apt install etcd-server)")?.stdout;
+    println!("{}", String::from_utf8_lossy(&version).lines().next().unwrap_or_default());
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let (mut quorate, mut etcd) = (Vec::new(), Vec::new());
+    println!("| round | Quorate | etcd |\n|---|---|---|");
+    for round in 1..=args.rounds {
+        let gap_ms = |system: System| -> Result<f64> {
+            let dir = dir.join(format!("{system:?}-{round}"));
+            std::fs::create_dir(&dir)?;
+            let gap = runtime.block_on(write_gap(system, args.after_restart, &dir));
+            std::fs::remove_dir_all(&dir)?;
+            Ok(gap.with_context(|| format!("{system:?}, round {round}"))?.as_secs_f64() * 1_000.0)
+        };
+        let (ours, theirs) = (gap_ms(System::Quorate)?, gap_ms(System::Etcd)?);
+        println!("| {round} | {ours:.0} ms | {theirs:.0} ms |");
+        quorate.push(ours);
+        etcd.push(theirs);
+    }
+    let (ours, theirs) = (median(quorate), median(etcd));
+    println!("| median | {ours:.0} ms | {theirs:.0} ms |");
+    println!("Quorate's median write gap is {:.3} of etcd's.", ours / theirs);
+    Ok(())
+}
+
+async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Duration> {
+    let commands = match system {
+        System::Quorate => server::commands(dir, None, &|peer| Ok(peer.to_owned()))?,
+        System::Etcd => compare::etcd_commands(dir)?,
+    };
+    let (commands, addresses): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
+    let mut nodes = commands.into_iter().map(Node::start).collect::<Result<Vec<_>>>()?;
+    let stubs = addresses.iter().map(|address| compare::stub(address)).collect::<Result<Vec<_>>>()?;
+    // The random part keeps the kill from always hitting the same phase of the heartbeat.
+    write_for(system, &stubs, WARM_UP + Duration::from_millis(fastrand::u64(..500))).await?;
+    if after_restart {
+        let follower = (system.leader(&addresses).await? + fastrand::usize(1..3)) % 3;
+        nodes[follower].kill()?;
+        tokio::time::sleep(DOWNTIME).await;
+        nodes[follower].child = nodes[follower].command.spawn()?;
+        write_for(system, &stubs[follower..=follower], Duration::ZERO).await?;
+    }
+    let leader = system.leader(&addresses).await?;
+    let followers = [1, 2].map(|offset| stubs[(leader + offset) % 3].clone());
+    // Leaves writes in flight, so that the followers' logs may differ at the kill.
+    let mut in_flight = JoinSet::new();
+    for stub in &followers {
+        in_flight.spawn(system.write(stub.clone()));
+    }
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let killed = Instant::now();
+    nodes[leader].kill()?;
+    write_for(system, &followers, Duration::ZERO).await?;
+    Ok(killed.elapsed())
+}
+
+/// Starts a write every `WRITE_EVERY`, at each stub in turn. Returns at the first acknowledgement that
+/// comes at least `duration` after the very first one.
+async fn write_for(system: System, stubs: &[Stub], duration: Duration) -> Result<()> {
+    let (begin, mut first_acknowledged) = (Instant::now(), None);
+    let (mut writes, mut last_error) = (JoinSet::new(), "none".to_owned());
+    let mut interval = tokio::time::interval(WRITE_EVERY);
+    let mut stubs = stubs.iter().cycle();
+    while begin.elapsed() < duration + TIMEOUT {
+        tokio::select! {
+            _ = interval.tick() => {
+                writes.spawn(system.write(stubs.next().context("a node to write to")?.clone()));
+            }
+            Some(written) = writes.join_next() => match written? {
+                Ok(()) if first_acknowledged.get_or_insert_with(Instant::now).elapsed() >= duration => return Ok(()),
+                Ok(()) => {}
+                Err(error) => last_error = format!("{error:#}"),
+            }
+        }
+    }
+    bail!("no write was acknowledged within {TIMEOUT:?}; the last error: {last_error}")
+}
+
+#[derive(Copy, Clone, Debug)]
+enum System {
+    Quorate,
+    Etcd,
+}
+
+impl System {
+    async fn write(self, mut stub: Stub) -> Result<()> {
+        if let System::Etcd = self {
+            return compare::etcd_put(stub).await;
+        }
+        stub.ready().await.context("the connection to Quorate")?;
+        let create =
+            tonic::Request::new(Create { machine: "lifecycle".to_owned(), context: "{}".to_owned() });
+        let path = "/quorate.v1.Quorate/Create".parse()?;
+        let response = stub.unary(create, path, ProstCodec::<Create, Created>::default()).await?.into_inner();
+        ensure!(response.outcome == "created", "{response:?}");
+        Ok(())
+    }
+
+    /// The position of the leader in `addresses`.
+    async fn leader(self, addresses: &[String]) -> Result<usize> {
+        if let System::Etcd = self {
+            let leader = compare::leader(addresses).await?;
+            return addresses.iter().position(|address| *address == leader).context("a member leads");
+        }
+        let client = Client::new(ClientConfig::new(Endpoint::parse_list(&addresses.join(","))?))?;
+        Ok(usize::try_from(client.cluster().await?.leader.context("a leader")?)? - 1)
+    }
+}
+
+/// A server process that can be started again; killed when dropped.
+struct Node {
+    command: Command,
+    child: Child,
+}
+
+impl Node {
+    fn start(mut command: Command) -> Result<Node> {
+        let child =
+            command.spawn().with_context(|| format!("starting {}", command.get_program().display()))?;
+        Ok(Node { command, child })
+    }
+
+    /// Sends SIGKILL, and waits until the process has ended.
+    fn kill(&mut self) -> Result<()> {
+        self.child.kill()?;
+        self.child.wait()?;
+        Ok(())
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.kill();
+    }
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
+}
+
+// The messages of `quorate.proto`, with only the fields that this benchmark uses.
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Create {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "3")]
+    context: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Created {
+    #[prost(string, tag = "1")]
+    outcome: String,
+}
+
+/// The resolution of the measurement.
+const WRITE_EVERY: Duration = Duration::from_millis(5);
+/// How long a new cluster serves writes before the first fault.
+const WARM_UP: Duration = Duration::from_secs(2);
+/// How long a restarted follower is down: long enough for its peers' reconnect backoff to reach its maximum.
+const DOWNTIME: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(30);

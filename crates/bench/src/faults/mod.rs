@@ -1,0 +1,7 @@
+//! How a cluster behaves when nodes, links or clients fail or slow down.
+
+pub(crate) mod failover;
+pub(crate) mod paused_leader;
+pub(crate) mod pressure;
+pub(crate) mod resets;
+pub(crate) mod slow_clients;

@@ -1,0 +1,146 @@
+//! Measures how long the Rust, Python and TypeScript clients wait when the leader is paused (SIGSTOP).
+//!
+//! Each language has two clients with default settings, which write in a closed loop. One knows all three nodes, so its request is at the leader
+//! when the pause begins. The other knows only the followers, which forward to the paused leader. A client's result is the longest time between two
+//! acknowledgements, so a second stall after the election counts too.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use quorate_api::instance::CreateInstance;
+use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::Load;
+use crate::faults::pressure::signal;
+use crate::harness::process::Process;
+use crate::harness::server::Cluster;
+
+/// The flags of `quorate-bench paused-leader`.
+#[derive(clap::Args)]
+pub(crate) struct PausedLeaderArgs {
+    /// How often the leader is paused. Each round uses a new cluster.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// The directory with the Python and TypeScript clients.
+    #[arg(long, default_value = "clients")]
+    clients: PathBuf,
+    /// Where the nodes keep their data while they run.
+    #[arg(long, default_value = ".")]
+    pub(crate) dir: PathBuf,
+}
+
+const LANGUAGES: [&str; 3] = ["Rust", "Python", "TypeScript"];
+/// The time for the clients to find the leader.
+const WARM_UP: Duration = Duration::from_secs(1);
+/// The clients start writes for this long after the pause. It covers the time at which they try the paused node again.
+const OBSERVED: Duration = Duration::from_secs(9);
+/// The pause between two writes of a client, which leaves the CPU to the servers.
+const THINK_TIME: Duration = Duration::from_millis(5);
+
+/// Runs the rounds, and prints the longest gap of each client.
+pub(crate) fn measure(args: &PausedLeaderArgs, dir: &Path) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let columns = LANGUAGES.map(|language| format!("{language} | {language}, followers only"));
+    println!("| round | {} |\n|{}", columns.join(" | "), "---|".repeat(7));
+    let print = |name: &str, gaps: &[Duration]| {
+        let cells: Vec<_> = gaps.iter().map(|gap| format!("{} ms", gap.as_millis())).collect();
+        println!("| {name} | {} |", cells.join(" | "));
+    };
+    let mut longest = [Duration::ZERO; 6];
+    for round in 1..=args.rounds {
+        let dir = dir.join(round.to_string());
+        std::fs::create_dir(&dir)?;
+        let gaps = run_round(args, &runtime, &dir)?;
+        print(&round.to_string(), &gaps);
+        longest.iter_mut().zip(gaps).for_each(|(longest, gap)| *longest = gap.max(*longest));
+    }
+    print("max", &longest);
+    Ok(())
+}
+
+fn run_round(args: &PausedLeaderArgs, runtime: &Runtime, dir: &Path) -> Result<Vec<Duration>> {
+    let load = Load {
+        window: 0,
+        bytes: 0,
+        seconds: 0.0,
+        sweep: false,
+        json: false,
+        dir: dir.to_owned(),
+        production: false,
+        batch: None,
+        no_floor: true,
+    };
+    let cluster = runtime.block_on(Cluster::start(&load, 0, dir))?;
+    let (leader, pid) = runtime.block_on(cluster.leader())?;
+    let mut followers = cluster.addresses.clone();
+    followers.remove(leader);
+    let mut writers = Vec::new();
+    for language in LANGUAGES {
+        for endpoints in [&cluster.addresses, &followers] {
+            writers.push(Writer::start(language, &endpoints.join(","), &args.clients)?);
+        }
+    }
+    let stop = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let spawn = |(number, writer): (usize, Writer)| {
+            scope.spawn(move || writer.longest_gap(number, runtime, stop))
+        };
+        let threads: Vec<_> = writers.into_iter().enumerate().map(spawn).collect();
+        std::thread::sleep(WARM_UP);
+        let paused = signal(pid, Signal::STOP);
+        std::thread::sleep(OBSERVED);
+        stop.store(true, Ordering::Relaxed);
+        paused?;
+        threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?).collect()
+    })
+}
+
+/// A client. The Python and TypeScript clients run in the driver programs of their tests.
+enum Writer {
+    Rust(Client),
+    Driver(Process),
+}
+
+impl Writer {
+    fn start(language: &str, endpoints: &str, clients: &Path) -> Result<Writer> {
+        let (program, script) = match language {
+            "Python" => ("python3", "python/driver.py"),
+            "TypeScript" => ("node", "typescript/driver.js"),
+            _ => return Ok(Writer::Rust(Client::new(ClientConfig::new(Endpoint::parse_list(endpoints)?))?)),
+        };
+        let script = clients.join(script);
+        ensure!(script.exists(), "there is no {}: set --clients", script.display());
+        let mut driver = Process::start(Command::new(program).arg(script))?;
+        driver.ask(&json!({ "call": "connect", "endpoints": endpoints }).to_string())?;
+        Ok(Writer::Driver(driver))
+    }
+
+    /// Creates instances until `stop` is set. Any error fails the measurement.
+    fn longest_gap(mut self, number: usize, runtime: &Runtime, stop: &AtomicBool) -> Result<Duration> {
+        let (mut longest, mut last, mut count) = (Duration::ZERO, Instant::now(), 0);
+        while !stop.load(Ordering::Relaxed) {
+            count += 1;
+            let id = format!("{number}-{count}");
+            let outcome = match &mut self {
+                Writer::Rust(client) => {
+                    let create = CreateInstance { id: Some(id), ..CreateInstance::default() };
+                    json!({ "answer": runtime.block_on(client.create("lifecycle", &create, &WriteOptions::default()))? })
+                }
+                Writer::Driver(driver) => {
+                    let call = json!({ "call": "create", "machine": "lifecycle", "id": id });
+                    serde_json::from_str::<Value>(&driver.ask(&call.to_string())?)?
+                }
+            };
+            ensure!(outcome["answer"]["outcome"] == "created", "{outcome}");
+            (longest, last) = (longest.max(last.elapsed()), Instant::now());
+            std::thread::sleep(THINK_TIME);
+        }
+        Ok(longest)
+    }
+}

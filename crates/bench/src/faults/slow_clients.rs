@@ -1,0 +1,154 @@
+//! Measures the loss of proposal throughput caused by slow clients or by readers of the change feed.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::Result;
+use quorate_tls::ClientTls;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use crate::Load;
+use crate::harness::server::Cluster;
+
+/// The number of clients that send a request byte by byte. Also the number of readers of the change feed.
+const SLOW: usize = 1_000;
+/// The number of clients that never finish their TLS handshake.
+const HALF_OPEN: usize = 200;
+/// The number of pairs of measurements: one without the slow clients or feed readers, and one with them.
+const PAIRS: usize = 10;
+/// The pause of a slow client before it sends the next byte, and before it reconnects.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long to wait for the slow clients or feed readers to connect, before a measurement begins.
+const CONNECT_TIME: Duration = Duration::from_secs(3);
+
+/// Measures the throughput with and without slow clients. Prints the rates and their median ratio.
+pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
+    let load = &Load { production: true, ..load.clone() };
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async {
+        let cluster = Cluster::start(load, load.window, dir).await?;
+        let tls = ClientTls::open(&dir.join("certs/client"))?;
+        pairs(&cluster, load, "slow clients", |open| slow_clients(&cluster.addresses, &tls, open)).await
+    })
+}
+
+/// Measures the throughput with and without readers of the change feed. Each reader follows one instance.
+pub(crate) fn measure_watchers(load: &Load, dir: &Path) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async {
+        let cluster = Cluster::start(load, load.window, dir).await?;
+        pairs(&cluster, load, "watchers", |open| watchers(&cluster.addresses, open)).await
+    })
+}
+
+/// Measures the throughput alternately without and with extra clients, which the closure `start` connects. Prints both rates of
+/// each pair, and the median of their ratios.
+async fn pairs(
+    cluster: &Cluster,
+    load: &Load,
+    others: &str,
+    start: impl Fn(&Arc<AtomicUsize>) -> JoinSet<()>,
+) -> Result<()> {
+    let (term, mut ratios) = (cluster.term().await?, Vec::new());
+    for _ in 0..PAIRS {
+        let alone = cluster.measure(load).await?.proposals_per_s;
+        let open = Arc::new(AtomicUsize::new(0));
+        let clients = start(&open);
+        tokio::time::sleep(CONNECT_TIME).await;
+        let together = cluster.measure(load).await?.proposals_per_s;
+        println!("{alone}/s alone, {together}/s with {} {others}", open.load(Ordering::Relaxed));
+        drop(clients);
+        ratios.push(together as f64 / alone as f64);
+    }
+    ratios.sort_by(f64::total_cmp);
+    let median = f64::midpoint(ratios[PAIRS / 2 - 1], ratios[PAIRS / 2]);
+    println!("median of the ratios: {median:.3}; leader changes: {}", cluster.term().await? - term);
+    Ok(())
+}
+
+/// Connects readers of the change feed, which stay connected until the result is dropped. Each reader watches a different state
+/// machine instance. Some of these instances may not exist.
+fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
+    let readers = (0..SLOW).zip(addresses.iter().cycle());
+    readers
+        .map(|(number, address)| {
+            let (address, open) = (address.clone(), Arc::clone(open));
+            async move {
+                let path = format!("/v1/watch?machine=lifecycle&id=bench-{number}");
+                let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+                let Ok(mut stream) = TcpStream::connect(address).await else { return };
+                let _counted = Counted::new(&open);
+                let _ = stream.write_all(request.as_bytes()).await;
+                let mut part = vec![0; 4_096];
+                while stream.read(&mut part).await.is_ok_and(|len| len > 0) {}
+            }
+        })
+        .collect()
+}
+
+/// Connects the slow clients, and keeps them connected until the result is dropped. `open` counts their connections.
+fn slow_clients(addresses: &[String], tls: &ClientTls, open: &Arc<AtomicUsize>) -> JoinSet<()> {
+    let connector = TlsConnector::from(Arc::new(tls.config()));
+    let clients = (0..SLOW + HALF_OPEN).zip(addresses.iter().cycle());
+    clients
+        .map(|(number, address)| {
+            let (connector, address, open) = (connector.clone(), address.clone(), Arc::clone(open));
+            async move {
+                loop {
+                    // Errors are ignored: a server may refuse or close the connection of a slow client at any time.
+                    let _ = if number < SLOW {
+                        send_slowly(&connector, &address, &open).await
+                    } else {
+                        half_open(&address, &open).await
+                    };
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        })
+        .collect()
+}
+
+/// Sends a request byte by byte until the server ends the connection.
+async fn send_slowly(connector: &TlsConnector, address: &str, open: &AtomicUsize) -> Result<()> {
+    let tcp = TcpStream::connect(address).await?;
+    let mut stream = connector.connect(ServerName::try_from("localhost")?, tcp).await?;
+    let _counted = Counted::new(open);
+    for byte in b"GET /v1/cluster HTTP/1.1\r\nhost: localhost\r\n".iter().chain(std::iter::repeat(&b'x')) {
+        stream.write_all(&[*byte]).await?;
+        stream.flush().await?;
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Begins a TLS handshake, and waits until the server ends the connection.
+async fn half_open(address: &str, open: &AtomicUsize) -> Result<()> {
+    let mut tcp = TcpStream::connect(address).await?;
+    let _counted = Counted::new(open);
+    // Announce a TLS `ClientHello` of 512 bytes, but send only its first byte.
+    tcp.write_all(&[22, 3, 1, 2, 0, 1]).await?;
+    tcp.read_u8().await?;
+    Ok(())
+}
+
+/// A guard that adds one to the counter of open connections until it is dropped.
+struct Counted<'a>(&'a AtomicUsize);
+
+impl<'a> Counted<'a> {
+    fn new(open: &'a AtomicUsize) -> Counted<'a> {
+        open.fetch_add(1, Ordering::Relaxed);
+        Counted(open)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}

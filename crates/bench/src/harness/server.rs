@@ -1,0 +1,397 @@
+//! Measures three `quorate server` processes. The benchmark process sends proposals over HTTP with the client library. Each
+//! concurrent caller uses its own state machine instance.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quorate_api::batch::{BatchAnswer, Mutation};
+use quorate_api::instance::CreateInstance;
+use quorate_api::outcome::Outcome;
+use quorate_api::proposal::Propose;
+use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
+use quorate_tls::ClientTls;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic_prost::ProstCodec;
+
+use crate::Load;
+use crate::harness::process::{cpu_us, free_addresses};
+use crate::harness::production::{self, TRACED_ONE_IN};
+use crate::report::Measured;
+use crate::throughput::compare;
+
+/// The events of the built-in machine, which each client proposes in a cycle.
+const EVENTS: [&str; 3] = ["start", "stop", "reset"];
+/// The time limit for the start of the servers.
+const READY_WITHIN: Duration = Duration::from_secs(30);
+
+/// A server process; killed when dropped.
+struct Server {
+    child: Child,
+    /// A client that connects only to the server process in `child`.
+    client: Client,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Three running servers, with one state machine instance for each concurrent proposal.
+pub(crate) struct Cluster {
+    servers: Vec<Server>,
+    /// The addresses on which the servers listen for clients.
+    pub(crate) addresses: Vec<String>,
+    client: Client,
+    ids: Vec<String>,
+}
+
+/// Measures a fresh cluster with `window` proposals in flight over HTTP.
+pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async { Cluster::start(load, window, dir).await?.measure(load).await })
+}
+
+/// Measures a fresh cluster with `window` proposals in flight on one gRPC stream.
+pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<Measured> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async {
+        let cluster = Cluster::start(load, window, dir).await?;
+        let leader = cluster.client.cluster().await?.leader.context("a leader")?;
+        let address = &cluster.addresses[usize::try_from(leader)? - 1];
+        let (before, begin) = (cluster.totals().await?[0], Instant::now());
+        let latencies = stream(address, &cluster.ids, load).await?;
+        let (count, elapsed) = (latencies.len() as u64, begin.elapsed());
+        let mut measured = Measured::new(window, load.bytes, count, elapsed, latencies);
+        measured.set_totals(cluster.totals().await?[0] - before, 0, 0);
+        Ok(measured)
+    })
+}
+
+/// Sends proposals on one gRPC stream, with one in flight for each state machine instance in `ids`. Returns the latencies in microseconds.
+async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
+    let end = Instant::now() + Duration::from_secs_f64(load.seconds);
+    let data = format!(r#"{{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
+    let (sender, lines) = mpsc::channel(ids.len() + 1);
+    let line = |place: usize| Line {
+        machine: "lifecycle".to_owned(),
+        id: ids[place % ids.len()].clone(),
+        event: Some(EVENTS[place / ids.len() % EVENTS.len()].to_owned()),
+        data: Some(data.clone()),
+    };
+    let mut sent = VecDeque::new();
+    for place in 0..ids.len() {
+        sender.send(line(place)).await?;
+        sent.push_back(Instant::now());
+    }
+    let mut stub = compare::stub(address)?;
+    stub.ready().await.context("the connection")?;
+    let path = "/quorate.v1.Quorate/ProposeAll".parse()?;
+    let codec = ProstCodec::<Line, Decided>::default();
+    let answers = stub.streaming(tonic::Request::new(ReceiverStream::new(lines)), path, codec).await?;
+    let (mut answers, mut latencies, mut sender) = (answers.into_inner(), Vec::new(), Some(sender));
+    let mut next = ids.len();
+    while let Some(answer) = answers.message().await? {
+        ensure!(answer.outcome == "committed" && answer.line == latencies.len() as u64 + 1, "{answer:?}");
+        let since = sent.pop_front().context("as many answers as lines")?;
+        latencies.push(u32::try_from(since.elapsed().as_micros()).unwrap_or(u32::MAX));
+        if let Some(open) = sender.take_if(|_| Instant::now() < end) {
+            open.send(line(next)).await?;
+            sent.push_back(Instant::now());
+            (next, sender) = (next + 1, Some(open));
+        } else {
+            sender = None;
+        }
+    }
+    ensure!(sent.is_empty(), "the stream ended with {} lines unanswered", sent.len());
+    Ok(latencies)
+}
+
+/// A proposal message of `quorate.proto`, with only the fields that this benchmark uses.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Line {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "2")]
+    id: String,
+    #[prost(string, optional, tag = "3")]
+    event: Option<String>,
+    #[prost(string, optional, tag = "6")]
+    data: Option<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Decided {
+    #[prost(string, tag = "1")]
+    outcome: String,
+    #[prost(uint64, tag = "22")]
+    line: u64,
+}
+
+impl Cluster {
+    /// Starts the servers with their data in `dir`. With `load.production`, they use TLS with new certificates in `dir/certs`.
+    pub(crate) async fn start(load: &Load, window: usize, dir: &Path) -> Result<Cluster> {
+        Cluster::start_routed(load, window, dir, &|peer| Ok(peer.to_owned())).await
+    }
+
+    /// Like `start`, but the servers connect to each other at the addresses that `route` returns.
+    pub(crate) async fn start_routed(
+        load: &Load,
+        window: usize,
+        dir: &Path,
+        route: &Route<'_>,
+    ) -> Result<Cluster> {
+        let certificates = load.production.then(|| dir.join("certs"));
+        let mut tls = None;
+        if let Some(directory) = &certificates {
+            production::certificates(directory)?;
+            tls = Some(ClientTls::open(&directory.join("client"))?);
+        }
+        let client = |endpoints: &str| {
+            let mut config = ClientConfig::new(Endpoint::parse_list(endpoints)?);
+            config.tls.clone_from(&tls);
+            // The load exceeds the rate at which the cluster can keep idempotency keys.
+            config.generate_keys = false;
+            Ok::<_, anyhow::Error>(Client::new(config)?)
+        };
+        let mut servers = Vec::new();
+        let started = commands(dir, certificates.as_deref(), route)?;
+        let addresses: Vec<String> = started.iter().map(|(_, api)| api.clone()).collect();
+        for (mut command, api) in started {
+            let client = client(&api)?;
+            servers.push(Server { child: command.spawn().context("starting a server")?, client });
+        }
+        for server in &servers {
+            wait_ready(server).await?;
+        }
+        let client = client(&addresses.join(","))?;
+        let ids = create(&client, window).await?;
+        Ok(Cluster { servers, addresses, client, ids })
+    }
+
+    /// The position of the leader in `addresses`, and its process id.
+    pub(crate) async fn leader(&self) -> Result<(usize, u32)> {
+        let leader = usize::try_from(self.client.cluster().await?.leader.context("a leader")?)? - 1;
+        Ok((leader, self.servers[leader].child.id()))
+    }
+
+    /// Sends proposals to all state machine instances without pause for `load.seconds`, and returns the results.
+    pub(crate) async fn measure(&self, load: &Load) -> Result<Measured> {
+        let before = self.totals().await?;
+        let begin = Instant::now();
+        let scrapes = async {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                for server in &self.servers {
+                    // Errors are ignored here: `totals` reads the metrics again after the run, and reports a failed server.
+                    let _ = server.client.metrics().await;
+                }
+            }
+        };
+        let latencies = tokio::select! {
+            latencies = self.propose(load) => latencies?,
+            () = scrapes, if load.production => unreachable!("it has no end"),
+        };
+        let elapsed = begin.elapsed();
+        let after = self.totals().await?;
+        let (window, proposals) = (self.ids.len(), latencies.len() as u64);
+        let mut measured = Measured::new(window, load.bytes, proposals, elapsed, latencies);
+        let [cpu_us, fsyncs, bytes_written] = std::array::from_fn(|n| after[n] - before[n]);
+        measured.set_totals(cpu_us, fsyncs, bytes_written);
+        Ok(measured)
+    }
+
+    async fn propose(&self, load: &Load) -> Result<Vec<u32>> {
+        match load.batch {
+            None => closed_loop(&self.client, &self.ids, load).await,
+            Some(batch) => closed_loop_of_batches(&self.client, &self.ids, load, batch).await,
+        }
+    }
+
+    /// The highest Raft term among the servers. Used to detect elections.
+    pub(crate) async fn term(&self) -> Result<u64> {
+        let mut term = 0;
+        for server in &self.servers {
+            term = term.max(metric(&server.client.metrics().await?, "quorate_term")?);
+        }
+        Ok(term)
+    }
+
+    /// Returns three running totals:
+    /// - the CPU time in microseconds, summed over the servers and this process;
+    /// - the number of fsyncs on the servers;
+    /// - the number of bytes that the servers wrote to their logs.
+    async fn totals(&self) -> Result<[u64; 3]> {
+        let mut totals = [cpu_us(std::process::id())?, 0, 0];
+        for server in &self.servers {
+            let metrics = server.client.metrics().await?;
+            totals[0] += cpu_us(server.child.id())?;
+            totals[1] += metric(&metrics, "quorate_fsync_seconds_count")?;
+            totals[2] += metric(&metrics, "quorate_log_written_bytes_total")?;
+        }
+        Ok(totals)
+    }
+}
+
+/// Maps the address on which a server listens for peers to the address that its peers connect to.
+pub(crate) type Route<'a> = dyn Fn(&str) -> Result<String> + 'a;
+
+/// The commands that start three `quorate server` processes as one cluster, each with the address on which it listens for clients.
+pub(crate) fn commands(
+    dir: &Path,
+    certificates: Option<&Path>,
+    route: &Route<'_>,
+) -> Result<Vec<(Command, String)>> {
+    let binary = std::env::current_exe()?.with_file_name("quorate");
+    ensure!(
+        binary.exists(),
+        "there is no {}: build it first with `cargo build --release -p quorate-cli`",
+        binary.display()
+    );
+    let addresses = free_addresses(6)?;
+    let members: Vec<String> = (1..)
+        .zip(addresses.chunks(2))
+        .map(|(id, pair)| {
+            Ok(format!("{{ id = {id}, peer = \"{}\", api = \"{}\" }}", route(&pair[0])?, pair[1]))
+        })
+        .collect::<Result<_>>()?;
+    let members = members.join(", ");
+    let collector = certificates.map(|_| production::collector()).transpose()?;
+    (1..)
+        .zip(addresses.chunks(2))
+        .map(|(id, pair)| {
+            let config = dir.join(format!("n{id}.toml"));
+            let data = dir.join(format!("n{id}"));
+            let text = format!(
+                "[node]\nid = {id}\ndata_dir = \"{}\"\n[cluster]\ntoken = \"bench\"\nmembers = [{members}]\n\
+                 [listen]\npeer = \"{}\"\napi = \"{}\"\n[log]\nlevel = \"warn\"\n",
+                data.display(),
+                pair[0],
+                pair[1]
+            );
+            let more = certificates.zip(collector.as_ref()).map(|(directory, url)| {
+                let directory = directory.join(format!("node-{id}"));
+                let certs = directory.display();
+                format!("[tls]\ncerts = \"{certs}\"\n[traces]\nendpoint = \"{url}\"\nsample_one_in = {TRACED_ONE_IN}\n")
+            });
+            std::fs::write(&config, text + &more.unwrap_or_default())?;
+            let mut command = Command::new(&binary);
+            command.args(["server", "--config"]).arg(&config).stdin(Stdio::null()).stdout(Stdio::null());
+            Ok((command, pair[1].clone()))
+        })
+        .collect()
+}
+
+async fn wait_ready(server: &Server) -> Result<()> {
+    let begin = Instant::now();
+    while server.client.ready().await.is_err() {
+        ensure!(begin.elapsed() < READY_WITHIN, "a server is not ready within {READY_WITHIN:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+async fn create(client: &Client, window: usize) -> Result<Vec<String>> {
+    let ids: Vec<String> = (0..window).map(|n| format!("bench-{n}")).collect();
+    for id in &ids {
+        let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
+        client.create("lifecycle", &create, &WriteOptions::default()).await?;
+    }
+    Ok(ids)
+}
+
+async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec<u32>> {
+    let end = Instant::now() + Duration::from_secs_f64(load.seconds);
+    // Pad the data so that each proposal has about `load.bytes` bytes.
+    let filler = "x".repeat(load.bytes.saturating_sub(64));
+    let tasks: Vec<_> = ids
+        .iter()
+        .map(|id| {
+            let (client, id, filler) = (client.clone(), id.clone(), filler.clone());
+            tokio::spawn(async move {
+                let mut latencies = Vec::new();
+                let mut since = Instant::now();
+                let data = serde_json::Map::from_iter([("filler".to_string(), filler.into())]);
+                for event in EVENTS.iter().cycle() {
+                    let propose = Propose {
+                        event: Some((*event).to_string()),
+                        data: Some(data.clone()),
+                        ..Propose::default()
+                    };
+                    let answer = client.propose("lifecycle", &id, &propose, &WriteOptions::default()).await?;
+                    ensure!(matches!(answer.outcome, Outcome::Committed(_)), "{id}: {:?}", answer.outcome);
+                    let now = Instant::now();
+                    latencies.push(u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX));
+                    since = now;
+                    // Stop only after the event `reset`: the next measurement needs the state machine instance in its initial state.
+                    if now >= end && *event == "reset" {
+                        break;
+                    }
+                }
+                Ok(latencies)
+            })
+        })
+        .collect();
+    gathered(tasks).await
+}
+
+/// Proposes without pause, with `batch` proposals in each request. Each proposal is recorded with the latency of its request.
+async fn closed_loop_of_batches(
+    client: &Client,
+    ids: &[String],
+    load: &Load,
+    batch: usize,
+) -> Result<Vec<u32>> {
+    let end = Instant::now() + Duration::from_secs_f64(load.seconds);
+    let filler = "x".repeat(load.bytes.saturating_sub(64));
+    let send = |ids: &[String]| {
+        let (client, ids, filler) = (client.clone(), ids.to_vec(), filler.clone());
+        tokio::spawn(async move {
+            let mut latencies = Vec::new();
+            let mut since = Instant::now();
+            let data = serde_json::Map::from_iter([("filler".to_string(), filler.into())]);
+            for event in EVENTS.iter().cycle() {
+                let line = |id: &String| Mutation {
+                    machine: "lifecycle".to_string(),
+                    id: id.clone(),
+                    event: Some((*event).to_string()),
+                    data: Some(data.clone()),
+                    ..Mutation::default()
+                };
+                let answers = client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
+                for answer in &answers {
+                    ensure!(matches!(answer, BatchAnswer::Outcome(Outcome::Committed(_))), "{answer:?}");
+                }
+                let now = Instant::now();
+                let latency = u32::try_from((now - since).as_micros()).unwrap_or(u32::MAX);
+                latencies.extend(std::iter::repeat_n(latency, ids.len()));
+                since = now;
+                if now >= end && *event == "reset" {
+                    break;
+                }
+            }
+            Ok(latencies)
+        })
+    };
+    gathered(ids.chunks(batch.max(1)).map(send).collect()).await
+}
+
+async fn gathered(tasks: Vec<JoinHandle<Result<Vec<u32>>>>) -> Result<Vec<u32>> {
+    let mut latencies = Vec::new();
+    for task in tasks {
+        latencies.extend(task.await.context("a client of the measurement panicked")??);
+    }
+    Ok(latencies)
+}
+
+fn metric(text: &str, name: &str) -> Result<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.and_then(|value| value.trim().parse().ok()).with_context(|| format!("no {name} among the metrics"))
+}

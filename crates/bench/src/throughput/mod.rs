@@ -1,0 +1,5 @@
+//! Throughput and latency of a healthy cluster, and the baselines to compare them with.
+
+pub(crate) mod compare;
+pub(crate) mod floor;
+pub(crate) mod reads;

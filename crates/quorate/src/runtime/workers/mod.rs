@@ -1,0 +1,5 @@
+//! The threads that may block. Each takes jobs from its own bounded queue and reports the results
+//! to the event loop.
+
+pub(crate) mod log;
+pub(crate) mod snapshot;

@@ -5,12 +5,12 @@ use quorate_raft::entry::Entry;
 use quorate_raft::ready::{Fact, Write};
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
-use crate::cluster::ClusterOutcome;
-use crate::divergence::Difference;
+use crate::admin::ClusterOutcome;
+use crate::apply::divergence::Difference;
 use crate::error::{ProposeError, ReadError};
-use crate::explain::{LeaderTrace, Step, Trace};
+use crate::trace::{LeaderTrace, Step, Trace};
 use crate::input::Ticket;
-use crate::peer_message::PeerMessage;
+use crate::wire::PeerMessage;
 
 /// The result of a proposal: the encoded reply of the state machine, or an error.
 pub type Outcome = Result<Bytes, ProposeError>;

@@ -6,9 +6,9 @@ use quorate_raft::level::Level;
 use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 
-use crate::cluster::ClusterRequest;
-use crate::divergence::StateMark;
-use crate::peer_message::PeerMessage;
+use crate::admin::ClusterRequest;
+use crate::apply::divergence::StateMark;
+use crate::wire::PeerMessage;
 use crate::request::CommandEnvelope;
 
 /// Identifies a caller that waits for an answer. The runtime chooses it, and never uses it again while the node runs.

@@ -1,57 +1,42 @@
-//! quorate-replica: one member of a cluster without its I/O.
+//! One member of a Quorate cluster, without I/O.
 //!
-//! The crate has two synchronous state machines. [`Replica`](replica::Replica) wraps the Raft protocol of `quorate-raft` and
-//! answers the callers that wait for it: it sends proposals and reads to the leader, and committed entries to the applier.
-//! [`Applier`](applier::Applier) gives committed commands to the application's state machine, each exactly once. A replica takes
-//! [`Input`](input::Input)s and returns [`Effect`](effect::Effect)s.
+//! The crate has two synchronous parts. [`Replica`](replica::Replica) wraps the Raft core, routes
+//! proposals and reads to the leader, and tracks the callers that wait for them. It consumes
+//! [`Input`](input::Input)s and produces [`Effect`](effect::Effect)s. [`Applier`](apply::Applier)
+//! feeds committed commands to the application's [`StateMachine`](state_machine::StateMachine),
+//! exactly once each.
 //!
-//! This crate *knows nothing of* sockets, disks, threads, async, clocks (time is an input), HTTP, or the content of commands.
+//! Sockets, disks, threads and clocks belong to the runtime that drives these two: the `quorate`
+//! crate in production, `quorate-sim` in tests.
 //!
-//! Reading order:
-//! - The interfaces: `input` and `effect`. A turn: `replica`.
-//! - A proposal until its entry is committed: `proposing`, `callers`, `proposals`, `own_session`. From there to its answer:
-//!   `apply_queue`, `applier`, `session`.
-//! - Reads: `reading`, `reads`. Snapshots: `snapshots`, `snapshot_policy`, `snapshot_fetch`.
-//! - Requests of operators: `cluster`, `steering`. Timers of the state machine: `timer`. Comparison of the states of all nodes: `divergence`.
-//! - The steps of single proposals: `explain`, `traces`.
-//! - Checks of messages from peers: `claims`. Encodings: `command_codec`, `wire`, `peer_codec`.
+//! Start with [`input`] and [`effect`], then read [`replica`] for the shape of a turn.
+//! `docs/life-of-a-proposal.md` follows one proposal through the code.
 
 #![forbid(unsafe_code)]
 
-pub mod applier;
-mod apply_queue;
-mod callers;
-mod claims;
-pub mod cluster;
-pub mod command_codec;
-pub mod config;
-pub mod divergence;
-pub mod effect;
+// The interface to the application.
 pub mod error;
-pub mod explain;
-mod fair_share;
-mod hash;
-pub mod input;
-mod level;
-mod own_session;
-pub mod peer_codec;
-pub mod peer_message;
-mod proposals;
-mod proposing;
-mod reading;
-mod reads;
-pub mod replica;
 pub mod request;
-pub mod session;
-mod session_codec;
-mod shared_map;
-pub mod skipped;
-mod snapshot_fetch;
-mod snapshot_policy;
-mod snapshots;
 pub mod state_machine;
+
+// The interface to the runtime.
+pub mod config;
+pub mod effect;
+pub mod input;
+pub mod replica;
 pub mod status;
-mod steering;
-mod timer;
-mod traces;
-mod wire;
+
+// The subsystems.
+pub mod admin;
+pub mod apply;
+mod propose;
+mod read;
+pub mod session;
+mod snapshot;
+pub mod trace;
+pub mod wire;
+
+// Utilities.
+mod hash;
+mod pending;
+pub mod shared_map;

@@ -13,23 +13,23 @@ use quorate_raft::ready::{self, Fact, FetchFor, Ready, Refusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::{Index, NodeId, Term};
 
-use crate::apply_queue::ApplyQueue;
-use crate::callers::{Asker, Callers};
-use crate::cluster::{CallStage, ClusterCall};
+use crate::apply::queue::ApplyQueue;
+use crate::pending::{Asker, Callers};
+use crate::admin::{CallStage, ClusterCall};
 use crate::config::ReplicaConfig;
-use crate::divergence::{Divergence, StateMark};
+use crate::apply::divergence::{Divergence, StateMark};
 use crate::effect::{ApplyBatch, Effect, FetchPurpose, Outcome};
 use crate::error::ReadError;
 use crate::hash::mix;
 use crate::input::{Input, Now, Ticket};
-use crate::peer_message::{ForwardAnswer, PeerMessage};
-use crate::proposals::Proposals;
-use crate::reads::Reads;
-use crate::snapshot_fetch::{Ask, Fetcher, Supplier};
-use crate::snapshot_policy::SnapshotPolicy;
+use crate::wire::{ForwardAnswer, PeerMessage};
+use crate::propose::pending::Proposals;
+use crate::read::pending::Reads;
+use crate::snapshot::transfer::{Ask, Fetcher, Supplier};
+use crate::snapshot::policy::SnapshotPolicy;
 use crate::status::{ReplicaMetrics, ReplicaStatus};
-use crate::timer::Timer;
-use crate::traces::CommittedTrace;
+use crate::apply::timer::Timer;
+use crate::trace::leader::CommittedTrace;
 
 /// One member of the cluster without its I/O.
 ///

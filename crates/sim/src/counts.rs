@@ -2,7 +2,7 @@
 
 use quorate_raft::membership::ClusterRefusal;
 use quorate_raft::ready::Fact;
-use quorate_replica::cluster::{ClusterError, ClusterOutcome};
+use quorate_replica::admin::{ClusterError, ClusterOutcome};
 
 use crate::scene::Scene;
 

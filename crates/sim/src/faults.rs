@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::membership::Change;
 use quorate_raft::types::NodeId;
-use quorate_replica::cluster::ClusterRequest;
+use quorate_replica::admin::ClusterRequest;
 
 use self::ambush::Ambush;
 use self::class::{CLASSES, Class};

@@ -2,7 +2,7 @@
 //! Messages that wait for durability are sent after the sync.
 
 use quorate_replica::input::Input;
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire::PeerMessage;
 use quorate_wal::{Content, LogError, Spare};
 
 use crate::check::Violation;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_raft::status::{Role, Status};
 use quorate_raft::types::{ClusterId, Index, NodeId};
-use quorate_replica::applier::Applier;
-use quorate_replica::cluster::ClusterRequest;
+use quorate_replica::apply::Applier;
+use quorate_replica::admin::ClusterRequest;
 use quorate_replica::input::{Input, Now};
-use quorate_replica::peer_codec;
+use quorate_replica::wire;
 use quorate_wal::{LogError, owner_of};
 
 use self::bootstrap::Bootstrapping;
@@ -518,7 +518,7 @@ impl Member {
         let Some(running) = self.running.as_mut().filter(|running| running.cluster().id == cluster) else {
             return Ok(());
         };
-        let message = match peer_codec::decode(kind, body) {
+        let message = match wire::decode(kind, body) {
             Ok(message) => message,
             Err(_) if scene.hostile == Some(from) => return Ok(()),
             Err(error) => {

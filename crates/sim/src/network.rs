@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::message::Message;
 use quorate_raft::types::NodeId;
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire::PeerMessage;
 
 use crate::event::Life;
 use crate::rng::Rng;

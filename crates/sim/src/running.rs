@@ -11,13 +11,13 @@ use quorate_raft::ready::{Fact, Write};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
-use quorate_replica::applier::Applier;
-use quorate_replica::cluster::ClusterRequest;
-use quorate_replica::divergence::Difference;
+use quorate_replica::apply::Applier;
+use quorate_replica::admin::ClusterRequest;
+use quorate_replica::apply::Difference;
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::input::{Input, Now, Ticket};
-use quorate_replica::peer_codec;
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire;
+use quorate_replica::wire::PeerMessage;
 use quorate_replica::replica::Replica;
 use quorate_replica::state_machine::Snapshot;
 use quorate_wal::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare, Wanted};
@@ -620,7 +620,7 @@ impl Running {
             scene.checks.on_sent(envelope)?;
             scene.checks.on_heartbeat(envelope, scene.now_us, self.log.base().index)?;
         }
-        let (kind, body) = peer_codec::encode(message);
+        let (kind, body) = wire::encode(message);
         let parcel = Parcel { from, to, kind: MessageKind::of(message), len: body.len() };
         let (sent_us, cluster) = (scene.now_us, self.cluster().id);
         let arrivals = scene.network.judge(sent_us, parcel);

@@ -5,7 +5,7 @@ use std::any::Any;
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::ready::Write;
-use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardAnswer, PeerMessage};
 
 use crate::golden::wire;
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{Index, NodeId};
-use quorate_replica::cluster::ClusterRequest;
+use quorate_replica::admin::ClusterRequest;
 
 use crate::check::Violation;
 use crate::check::guests::Guests;

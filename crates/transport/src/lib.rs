@@ -13,25 +13,21 @@
 //!
 //! Reading order: `frame` (the byte format), `handshake`, `peer` (outgoing connections), `listener` (incoming connections).
 
-mod backoff;
-mod bootstrap;
 mod config;
-mod endpoint;
 mod error;
 mod frame;
 mod handshake;
 mod listener;
-mod peer;
-mod refusals;
+mod link;
 mod socket;
 mod task;
 
-pub use bootstrap::SharedBootstrap;
+pub use handshake::bootstrap::SharedBootstrap;
 pub use config::TransportConfig;
-pub use endpoint::{Endpoint, Identity, Opener, PeerFault, Shown};
+pub use handshake::endpoint::{Endpoint, Identity, Opener, PeerFault, Shown};
 pub use error::{FrameError, HandshakeError, LinkError, Refusal, RefusalCode, SendError};
 pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, MAX_WIRE_VERSION, MIN_WIRE_VERSION};
-pub use handshake::{Answer, Hello, Lane, Welcome};
+pub use handshake::message::{Answer, Hello, Lane, Welcome};
 pub use listener::{Inbound, InboundStatus, Listener, ListenerHandle, Room};
-pub use peer::{Link, LinkEvent, LinkStatus};
+pub use link::{Link, LinkEvent, LinkStatus};
 pub use socket::bind_listener;

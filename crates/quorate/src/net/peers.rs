@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_raft::entry::Membership;
 use quorate_raft::types::NodeId;
-use quorate_replica::peer_codec;
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire;
+use quorate_replica::wire::PeerMessage;
 use quorate_transport::{Frame, Lane, Link, LinkStatus, SendError};
 use tokio_util::sync::CancellationToken;
 
@@ -160,7 +160,7 @@ impl Peers {
             return Err(Unsent::Down);
         };
         let link = if message.is_bulk() { &linked.bulk } else { &linked.messages };
-        let (kind, body) = peer_codec::encode(message);
+        let (kind, body) = wire::encode(message);
         match link.try_send(Frame { kind, body }) {
             Ok(()) => Ok(()),
             Err(SendError::Down) => Err(Unsent::Down),

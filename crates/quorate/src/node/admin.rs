@@ -5,7 +5,7 @@ use quorate_raft::level::Level;
 use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::NodeId;
-use quorate_replica::cluster::{ClusterError, ClusterOutcome, ClusterRequest};
+use quorate_replica::admin::{ClusterError, ClusterOutcome, ClusterRequest};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 

@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 use quorate_raft::types::{ClusterId, EntryId};
 use quorate_replica::effect::Answered;
 use quorate_replica::error::{ProposeError, ReadError};
-use quorate_replica::explain::Step;
+use quorate_replica::trace::Step;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::{Codec, StateMachine};
 use quorate_tls::Tls;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_raft::bootstrap::ClusterRecord;
-use quorate_replica::applier::Applier;
+use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
 use quorate_transport::SharedBootstrap;
 use tokio::sync::mpsc;

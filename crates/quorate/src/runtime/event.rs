@@ -5,11 +5,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use quorate_raft::types::{EntryId, NodeId};
-use quorate_replica::cluster::{ClusterOutcome, ClusterRequest};
+use quorate_replica::admin::{ClusterOutcome, ClusterRequest};
 use quorate_replica::effect::Answered;
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire::PeerMessage;
 use quorate_replica::request::CommandEnvelope;
 use quorate_transport::Room;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};

@@ -14,11 +14,11 @@ use quorate_raft::raft::Raft;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, GroupId, MAX_NODE_ID, NodeId};
-use quorate_replica::applier::Applier;
-use quorate_replica::command_codec::MAX_ENVELOPE_BYTES;
+use quorate_replica::apply::Applier;
+use quorate_replica::wire::MAX_ENVELOPE_BYTES;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::input::Input;
-use quorate_replica::peer_codec;
+use quorate_replica::wire;
 use quorate_replica::replica::Replica;
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
@@ -692,7 +692,7 @@ fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
 /// Decodes the frames of a peer in the task of the connection, so that the loop has less work.
 fn decode(inbound: Inbound) -> Result<Mail, String> {
     let decoded = inbound.frames.into_iter();
-    let decoded = decoded.map(|frame| peer_codec::decode(frame.kind, frame.body));
+    let decoded = decoded.map(|frame| wire::decode(frame.kind, frame.body));
     let messages = decoded.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
     Ok(Mail::Received { from: inbound.from, messages, room: inbound.room })
 }

@@ -3,7 +3,7 @@
 
 use std::time::SystemTime;
 
-use quorate_replica::explain::{LeaderTrace, Step, Trace};
+use quorate_replica::trace::{LeaderTrace, Step, Trace};
 
 use crate::runtime::event_loop::Loop;
 

@@ -16,12 +16,12 @@ use quorate_raft::membership::Change;
 use quorate_raft::message::{Envelope, Ground, Message, Standing};
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::types::{EntryId, GroupId, Index, MAX_NODE_ID, NodeId, StartId, Term};
-use quorate_replica::cluster::ClusterRequest;
-use quorate_replica::divergence::StateMark;
+use quorate_replica::admin::ClusterRequest;
+use quorate_replica::apply::StateMark;
 use quorate_replica::effect::Answered;
 use quorate_replica::input::Ticket;
-use quorate_replica::peer_codec;
-use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire;
+use quorate_replica::wire::{ForwardAnswer, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
 use quorate_wal::{DataDir, Identity, RealDisk, Wanted};
@@ -218,7 +218,7 @@ fn frame(chance: &mut Chance, known: Known) -> Frame {
             let byte = chance.next().to_le_bytes()[0];
             return Frame { kind: byte % 20, body: Bytes::from(vec![byte; len]) };
         }
-        let (kind, body) = peer_codec::encode(&message(chance, known));
+        let (kind, body) = wire::encode(&message(chance, known));
         let mut body = BytesMut::from(&body[..]);
         if chance.below(3) == 0 && body.len() > 8 {
             let at = usize::try_from(chance.below(body.len() as u64 - 8)).expect("it fits the memory");
@@ -227,7 +227,7 @@ fn frame(chance: &mut Chance, known: Known) -> Frame {
             body[at..at + len].copy_from_slice(&word[..len]);
         }
         let body = body.freeze();
-        if peer_codec::decode(kind, body.clone()).is_ok_and(|message| is_believed(&message)) {
+        if wire::decode(kind, body.clone()).is_ok_and(|message| is_believed(&message)) {
             continue;
         }
         return Frame { kind, body };

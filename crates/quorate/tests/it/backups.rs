@@ -10,7 +10,7 @@ use quorate::recovery::restore;
 use quorate::{Backup, BackupError, Config, Context, Level, Node, Snapshot, StateMachine, Term};
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::types::{ClusterId, EntryId, GroupId, NodeId};
-use quorate_replica::applier::Applier;
+use quorate_replica::apply::Applier;
 use quorate_replica::effect::ApplyBatch;
 use quorate_replica::session::SessionLimits;
 use quorate_wal::disk::Disk;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate::{Node, NodeId};
 use quorate_raft::types::GroupId;
-use quorate_replica::peer_codec;
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire;
+use quorate_replica::wire::PeerMessage;
 use quorate_transport::{Frame, Listener};
 use tokio::sync::mpsc;
 
@@ -165,7 +165,7 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
         impostor.stop.clone(),
     );
     let members = vec![(NodeId::new(4), listener.local_addr().to_string())];
-    let (kind, body) = peer_codec::encode(&PeerMessage::Introduction { members });
+    let (kind, body) = wire::encode(&PeerMessage::Introduction { members });
     bounded(async {
         while listener.status().connected.len() < 3 {
             for (_, links) in &stranger.links {

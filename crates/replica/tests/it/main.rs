@@ -7,24 +7,12 @@
     reason = "a test stops at what it did not expect, and is read by its name"
 )]
 
-mod applier;
-mod chance;
-mod cluster;
-mod codec;
-mod divergence;
-mod failover;
-mod full_disk;
-mod harness;
-mod hostile;
-mod levels;
-mod older_copies;
-mod overload;
-mod proposals;
+mod admin;
+mod apply;
+mod faults;
+mod propose;
 mod reads;
-mod removed;
 mod sessions;
 mod snapshots;
-mod solo;
-mod steering;
-mod steps;
-mod timers;
+mod support;
+mod wire;

@@ -5,9 +5,9 @@ use quorate_raft::types::NodeId;
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
 use quorate_replica::input::Ticket;
-use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardAnswer, PeerMessage};
 
-use crate::solo::{PEER, Solo, answer, heartbeat, propose, raft};
+use crate::support::single_node::{PEER, Solo, answer, heartbeat, propose, raft};
 
 #[test]
 fn a_read_waits_until_the_applier_was_handed_its_index() {

@@ -5,14 +5,14 @@ use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::applier::Applier;
+use quorate_replica::apply::Applier;
 use quorate_replica::effect::{ApplyBatch, Outcome, Waiting};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 
-use crate::applier::{Tally, envelope};
+use crate::apply::applier::{Tally, envelope};
 
 /// A test fixture that gives commands to an `Applier`, one at a time, and returns their outcomes.
 pub(crate) struct Script {

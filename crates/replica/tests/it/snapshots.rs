@@ -12,9 +12,9 @@ use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::Effect;
 use quorate_replica::input::{Chunk, Input};
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire::PeerMessage;
 
-use crate::solo::{PEER, Solo, propose, raft};
+use crate::support::single_node::{PEER, Solo, propose, raft};
 
 const OTHER: NodeId = NodeId::new(3);
 

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use quorate_raft::entry::Entry;
 use quorate_raft::level::Level;
 use quorate_raft::types::{Index, NodeId};
-use quorate_replica::applier::Applier;
+use quorate_replica::apply::Applier;
 use quorate_replica::effect::ApplyBatch;
 use quorate_replica::session::SessionLimits;
 

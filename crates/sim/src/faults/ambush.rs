@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use quorate_raft::types::NodeId;
-use quorate_replica::cluster::ClusterRequest;
+use quorate_replica::admin::ClusterRequest;
 
 use crate::clock::TICK_US;
 use crate::event::Event;

@@ -13,12 +13,12 @@ use quorate_raft::message::{Envelope, Ground, Message, Standing};
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::status::Status;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::cluster::ClusterRequest;
-use quorate_replica::divergence::{STATE_MARK_EVERY, StateMark};
+use quorate_replica::admin::ClusterRequest;
+use quorate_replica::apply::{STATE_MARK_EVERY, StateMark};
 use quorate_replica::effect::Answered;
 use quorate_replica::input::Ticket;
-use quorate_replica::peer_codec;
-use quorate_replica::peer_message::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire;
+use quorate_replica::wire::{ForwardAnswer, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 
 use crate::event::Event;
@@ -47,7 +47,7 @@ pub(crate) fn speak(
                     (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
                 )
             } else {
-                peer_codec::encode(&lie(
+                wire::encode(&lie(
                     rng,
                     from,
                     &status,

@@ -10,7 +10,7 @@ use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
 use quorate_raft::types::{EntryId, NodeId, Term};
 use quorate_replica::input::Input;
-use quorate_replica::peer_message::PeerMessage;
+use quorate_replica::wire::PeerMessage;
 
 use crate::check::Violation;
 use crate::scene::Scene;

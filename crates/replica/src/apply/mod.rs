@@ -1,0 +1,17 @@
+//! Applying committed entries to the state machine.
+//!
+//! - `applier`: runs the state machine, deduplicates commands, and takes and restores snapshots.
+//! - `queue`: the replica's view of the batches in flight to the applier.
+//! - `timer`: proposes the entries that fire the state machine's timers.
+//! - `divergence`: compares state checksums between nodes.
+//! - `skip`: names an entry that an operator wants skipped because it makes `apply` panic.
+
+pub(crate) mod applier;
+pub(crate) mod divergence;
+pub(crate) mod queue;
+pub(crate) mod skip;
+pub(crate) mod timer;
+
+pub use applier::{Applied, Applier, LocalAnswer};
+pub use divergence::{Difference, STATE_MARK_EVERY, StateMark};
+pub use skip::SkippedEntry;

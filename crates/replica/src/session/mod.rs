@@ -1,0 +1,13 @@
+//! Exactly-once semantics: client sessions and idempotency keys (thesis 6.3).
+//!
+//! - `table`: the replicated cache of replies, by session or key.
+//! - `fair_share`: the eviction policy between principals.
+//! - `codec`: the table's encoding in snapshots.
+//! - `node_session`: the session a node uses for proposals that have no request id.
+
+pub(crate) mod codec;
+mod fair_share;
+pub(crate) mod node_session;
+pub(crate) mod table;
+
+pub use table::{KEY_DELAY_MS, Kept, SessionLimits, Sessions};

@@ -1,0 +1,453 @@
+//! The tables of answered requests (thesis 6.3). They are part of the replicated state: only committed entries change them, so they are equal on
+//! all nodes.
+//!
+//! There are two tables. A *session* numbers its requests and tells which replies it has received; the table keeps the replies that it has not
+//! acknowledged. A *key* is for clients without a session. Both tables are bounded, so answers are evicted. A request whose answer may have been
+//! evicted is refused as forgotten and never applied: it may be a copy of a request that was applied before.
+//!
+//! Each key and session belongs to a principal. A principal that overflows a table loses its own entries; see `fair_share.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::error::ProposeError;
+use crate::session::fair_share::{Usage, victim};
+use crate::request::{PrincipalId, RequestId};
+use crate::shared_map::{SharedMap, SharedQueue};
+
+/// The size limits of the tables of sessions and request keys. They must be equal on all nodes, because they decide which answers are evicted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SessionLimits {
+    /// The most open sessions. Above this limit, a principal above its fair share loses its least recently used session.
+    pub max_sessions_len: usize,
+    /// How many ids of closed sessions are remembered, to prevent their reopening. Above this limit, the principal with the most ids loses its oldest.
+    ///
+    /// Choose this limit so large that an id is dropped only after all requests of its session have arrived. A larger
+    /// [`SessionLimits::max_sessions_len`] also helps, because sessions are then closed later.
+    pub max_forgotten_len: usize,
+    /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest sequence is evicted.
+    pub max_session_replies_len: usize,
+    /// The most bytes of replies of one session, overhead included. Above this limit, the replies with the lowest sequences are evicted.
+    pub max_session_bytes: usize,
+    /// The maximum total size of the stored replies of all sessions, in bytes. Above this limit, the largest principal loses replies of its largest session. So
+    /// if a client never acknowledges its replies, its own replies are evicted first.
+    pub max_sessions_bytes: usize,
+    /// The most request keys that are kept. Above this limit, a principal above its fair share loses its oldest key.
+    pub max_keys_len: usize,
+    /// The maximum total size of the stored request keys and their replies, in bytes, including overhead. It is shared like `max_keys_len`.
+    pub max_keys_bytes: usize,
+    /// The most principals with request keys. Above this limit, the principal that has been idle longest loses all its keys.
+    pub max_principals_len: usize,
+}
+
+impl Default for SessionLimits {
+    fn default() -> SessionLimits {
+        SessionLimits {
+            max_sessions_len: 10_000,
+            max_forgotten_len: 100_000,
+            max_session_replies_len: 262_144,
+            max_session_bytes: 64 << 20,
+            max_sessions_bytes: 256 << 20,
+            max_keys_len: 524_288,
+            max_keys_bytes: 128 << 20,
+            max_principals_len: 2_048,
+        }
+    }
+}
+
+/// The stored answer to a request. It is either the reply of the state machine, or a marker for a malformed command.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Kept {
+    /// The encoded reply.
+    Reply(Arc<[u8]>),
+    /// The command could not be decoded, or an operator had its entry skipped. The error text is not stored: it may differ between releases, and all
+    /// nodes must store the same answer.
+    Malformed,
+}
+
+/// The stored answers by which repeated requests are recognized: one table for client sessions, and one for request keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Sessions {
+    pub(crate) limits: SessionLimits,
+    pub(crate) sessions: BTreeMap<u128, Session>,
+    /// The ids of each principal's open sessions, by `Session::used`. Invariant: no inner map is empty.
+    by_use: BTreeMap<PrincipalId, BTreeMap<u64, u128>>,
+    /// A counter that orders the sessions by their last use. It equals `Session::used` of the most recently used session.
+    pub(crate) uses: u64,
+    /// The ids of each principal's closed sessions, the oldest first. None of them is opened again: its requests may have been applied.
+    pub(crate) forgotten: BTreeMap<PrincipalId, SharedQueue<u128>>,
+    /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `forgotten` once, and no open session.
+    forgotten_ids: SharedMap<u128, ()>,
+    /// The total size of the stored replies of all sessions, in bytes.
+    bytes: usize,
+    pub(crate) keys: SharedMap<Bytes, Answer>,
+    /// The request keys of each principal. Invariant: each key of `keys` is in exactly one share.
+    pub(crate) key_shares: BTreeMap<PrincipalId, KeyShare>,
+    /// [`KeyShare::since_ms`] for the principals that have no share.
+    pub(crate) keys_since_ms: u64,
+    /// The bytes of all keys and their replies.
+    keys_bytes: usize,
+}
+
+/// The request keys of one principal.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct KeyShare {
+    /// The keys, oldest first, each with the cluster uptime at which it was logged.
+    pub(crate) by_age: SharedQueue<(u64, Bytes)>,
+    /// Every key that the principal logged at or after this cluster uptime is still stored.
+    pub(crate) since_ms: u64,
+    /// The bytes of the keys and their replies.
+    bytes: usize,
+}
+
+/// One open session.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Session {
+    pub(crate) principal: PrincipalId,
+    /// The value of `Sessions::uses` when the session was last used.
+    pub(crate) used: u64,
+    /// The cluster uptime at which the session was last used.
+    pub(crate) used_ms: u64,
+    /// The replies up to and including this sequence are no longer stored: the client has acknowledged them, or they were evicted.
+    pub(crate) floor: u64,
+    /// The replies by sequence. Invariant: all are above `floor`.
+    pub(crate) answers: SharedMap<u64, Answer>,
+    /// The total size of this session's stored replies, in bytes.
+    bytes: usize,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Answer {
+    /// The hash of the command, to detect a request id that is reused for a different command. 0 if a node generated the id.
+    pub(crate) command_hash: u64,
+    pub(crate) kept: Kept,
+}
+
+impl Sessions {
+    /// Creates empty tables of sessions and request keys.
+    pub fn new(limits: SessionLimits) -> Sessions {
+        assert!(limits.max_sessions_len > 0, "the session in use is always kept");
+        assert!(limits.max_session_replies_len > 0, "a session keeps at least one reply");
+        assert!(limits.max_keys_len > 0, "the table holds at least one key");
+        assert!(limits.max_principals_len > 0, "the table holds the keys of at least one principal");
+        Sessions { limits, ..Sessions::default() }
+    }
+
+    /// Opens a session. If it is open already, this counts as a use of it. Returns false if a session with this id was closed before: if it
+    /// were opened again, copies of its old requests would be applied again.
+    #[must_use = "a client whose session was closed must be told"]
+    pub fn open(&mut self, id: u128, principal: PrincipalId, uptime_ms: u64) -> bool {
+        if self.forgotten_ids.contains_key(&id) {
+            return false;
+        }
+        self.uses += 1;
+        let session =
+            self.sessions.entry(id).or_insert_with(|| Session::new(principal, (self.uses, uptime_ms), 0));
+        let by_use = self.by_use.entry(session.principal).or_default();
+        by_use.remove(&session.used);
+        (session.used, session.used_ms) = (self.uses, uptime_ms);
+        by_use.insert(session.used, id);
+        if self.sessions.len() > self.limits.max_sessions_len {
+            self.close_one(uptime_ms);
+        }
+        assert!(self.sessions.contains_key(&id), "the session in use is always kept");
+        assert!(self.sessions.len() <= self.limits.max_sessions_len, "the number of sessions is bounded");
+        true
+    }
+
+    fn close_one(&mut self, uptime_ms: u64) {
+        let usages = self.by_use.iter().filter_map(|(principal, by_use)| {
+            let (used, id) = by_use.first_key_value()?;
+            Some(Usage {
+                principal: *principal,
+                size: by_use.len(),
+                oldest: (self.sessions[id].used_ms, *used),
+            })
+        });
+        let principal = victim(usages, self.by_use.len(), self.limits.max_sessions_len, uptime_ms);
+        let principal = principal.expect("there is a session to close");
+        let by_use = self.by_use.get_mut(&principal).expect("the victim has sessions");
+        let (used, id) = by_use.pop_first().expect("no inner map is empty");
+        if by_use.is_empty() {
+            self.by_use.remove(&principal);
+        }
+        let closed = self.sessions.remove(&id).expect("each session in the order of use is in the table");
+        assert!(closed.used == used, "the order of use is that of the sessions");
+        self.bytes -= closed.bytes;
+        self.remember_closed(id, principal);
+    }
+
+    /// Looks up a request when its entry is applied, and drops the replies that the client acknowledges. Returns the answer if a copy of the request
+    /// was applied. `Ok(None)`: no copy was applied, so apply it, then [`record`](Sessions::record) the answer.
+    ///
+    /// `uptime_ms` is that of the entry (`Entry::uptime_ms`). `age_ms` tells for how long the client had been sending a request with a key. Both are
+    /// durations, so the clocks of client and cluster need not agree.
+    ///
+    /// # Errors
+    /// `RequestIdExpired`, `IdempotencyConflict` or `SessionUnknown`. Such a request must not be applied.
+    pub fn look_up(
+        &mut self,
+        request: &RequestId,
+        principal: PrincipalId,
+        command_hash: u64,
+        uptime_ms: u64,
+        age_ms: u64,
+    ) -> Result<Option<Kept>, ProposeError> {
+        match request {
+            RequestId::Session { session: id, sequence, acknowledged } => {
+                let session = self.sessions.get_mut(id).ok_or(ProposeError::SessionUnknown)?;
+                session.used_ms = uptime_ms;
+                if session.used != self.uses {
+                    let by_use = self.by_use.entry(session.principal).or_default();
+                    by_use
+                        .remove(&session.used)
+                        .expect("each open session has its place in the order of use");
+                    self.uses += 1;
+                    session.used = self.uses;
+                    by_use.insert(session.used, *id);
+                }
+                // A client cannot have received the reply to the request that it is still sending. So cap `acknowledged` below `sequence`.
+                let floor = (*acknowledged).min(sequence.saturating_sub(1));
+                while session.answers.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor) {
+                    self.bytes -= session.evict_lowest();
+                }
+                session.floor = session.floor.max(floor);
+                assert!(session.bytes <= self.bytes, "a session's bytes are part of all sessions' bytes");
+                match session.answers.get(sequence) {
+                    Some(answer) => answer.seen(command_hash),
+                    None if *sequence <= session.floor => Err(ProposeError::RequestIdExpired),
+                    None => Ok(None),
+                }
+            }
+            RequestId::Key(key) => match self.keys.get(key) {
+                Some(answer) => answer.seen(command_hash),
+                None if self.may_have_evicted(principal, uptime_ms, age_ms) => {
+                    Err(ProposeError::RequestIdExpired)
+                }
+                None => Ok(None),
+            },
+        }
+    }
+
+    /// Whether a request with an unknown key may be a retry whose key was already evicted.
+    ///
+    /// First computes the earliest possible time of the client's first attempt: `uptime_ms` - `age_ms` - [`KEY_DELAY_MS`]. Returns true if any
+    /// evicted key of this principal was logged at or after that time.
+    ///
+    /// The computed time is never too late, because the cluster uptime never runs faster than real time.
+    fn may_have_evicted(&self, principal: PrincipalId, uptime_ms: u64, age_ms: u64) -> bool {
+        let first_ms = uptime_ms.saturating_sub(age_ms).saturating_sub(KEY_DELAY_MS);
+        first_ms < self.key_shares.get(&principal).map_or(self.keys_since_ms, |share| share.since_ms)
+    }
+
+    /// Stores the answer to a request that was applied for the first time.
+    ///
+    /// # Panics
+    /// If the tables hold an answer to this request already: then it was applied twice.
+    pub fn record(
+        &mut self,
+        request: &RequestId,
+        principal: PrincipalId,
+        command_hash: u64,
+        uptime_ms: u64,
+        kept: Kept,
+    ) {
+        let answer = Answer { command_hash, kept };
+        match request {
+            RequestId::Session { session: id, sequence, .. } => {
+                let session = self.sessions.get_mut(id).expect("the session was found before");
+                assert!(*sequence > session.floor, "a request at or below the floor is never applied");
+                let len = answer.len();
+                session.bytes += len;
+                self.bytes += len;
+                let before = session.answers.insert(*sequence, answer);
+                assert!(before.is_none(), "a request of a session is applied once");
+                while session.answers.len() > self.limits.max_session_replies_len
+                    || (session.bytes > self.limits.max_session_bytes && session.answers.len() > 1)
+                {
+                    self.bytes -= session.evict_lowest();
+                }
+                assert!(
+                    session.answers.len() <= self.limits.max_session_replies_len,
+                    "the number of a session's replies is bounded"
+                );
+                while self.bytes > self.limits.max_sessions_bytes && self.shrink_largest(*id) {}
+            }
+            RequestId::Key(key) => {
+                // The key is a slice of a whole received frame and would keep that frame in memory, so the table gets a copy.
+                let fresh = self.add_key(principal, uptime_ms, Bytes::copy_from_slice(key), answer);
+                assert!(fresh, "a request with a key is applied once, in the order of the log");
+                self.trim_keys(principal, uptime_ms);
+            }
+        }
+    }
+
+    /// Evicts keys until the table is within its limits. `current` has just added a key.
+    fn trim_keys(&mut self, current: PrincipalId, uptime_ms: u64) {
+        if self.key_shares.len() > self.limits.max_principals_len {
+            let others = self.key_shares.iter().filter(|(principal, _)| **principal != current);
+            let idle = others
+                .min_by_key(|(_, share)| share.by_age.back().map_or(share.since_ms, |(at_ms, _)| *at_ms));
+            let idle = *idle.expect("there are at least two principals").0;
+            while self.evict_key(idle) {}
+            let share = self.key_shares.remove(&idle).expect("it was found above");
+            self.keys_since_ms = self.keys_since_ms.max(share.since_ms);
+        }
+        loop {
+            let (limit, size): (usize, fn(&KeyShare) -> usize) = if self.keys.len() > self.limits.max_keys_len
+            {
+                (self.limits.max_keys_len, |share| share.by_age.len())
+            } else if self.keys_bytes > self.limits.max_keys_bytes && self.keys.len() > 1 {
+                (self.limits.max_keys_bytes, |share| share.bytes)
+            } else {
+                return;
+            };
+            let usages = self.key_shares.iter().filter_map(|(principal, share)| {
+                let (at_ms, _) = share.by_age.front()?;
+                Some(Usage { principal: *principal, size: size(share), oldest: (*at_ms, principal.0) })
+            });
+            let principal = victim(usages, self.key_shares.len(), limit, uptime_ms);
+            let is_evicted = principal.is_some_and(|principal| self.evict_key(principal));
+            assert!(is_evicted, "a full table has a key to evict");
+        }
+    }
+
+    /// Evicts the oldest key of a principal. Returns false if it has none.
+    fn evict_key(&mut self, principal: PrincipalId) -> bool {
+        let share = self.key_shares.get_mut(&principal).expect("only principals with a share lose keys");
+        let Some((uptime_ms, key)) = share.by_age.pop_front() else { return false };
+        let answer = self.keys.remove(&key).expect("each key in the order of age is in the table");
+        let bytes = answer.len_with(&key);
+        share.bytes -= bytes;
+        self.keys_bytes -= bytes;
+        share.since_ms = share.since_ms.max(uptime_ms.saturating_add(1));
+        true
+    }
+
+    /// Evicts replies of the largest session of the largest principal, lowest sequence first, until a sixteenth of its bytes is freed. In the session
+    /// `current`, the reply with the highest sequence is never evicted. Returns false if there is nothing to evict.
+    fn shrink_largest(&mut self, current: u128) -> bool {
+        let spared = |id: u128, session: &Session| {
+            let last = session.answers.last_key_value().filter(|_| id == current);
+            last.map_or(0, |(_, answer)| answer.len())
+        };
+        let mut totals: BTreeMap<PrincipalId, usize> = BTreeMap::new();
+        for (id, session) in &self.sessions {
+            *totals.entry(session.principal).or_default() += session.bytes - spared(*id, session);
+        }
+        let size = |(id, session): &(&u128, &mut Session)| {
+            (totals[&session.principal], session.bytes - spared(**id, session), **id)
+        };
+        let Some((id, session)) = self.sessions.iter_mut().max_by_key(size) else { return false };
+        let (before, spared) = (session.bytes, spared(*id, session));
+        let wanted = before - before / SHRINK_SHARE;
+        while session.bytes > spared && (session.bytes == before || session.bytes > wanted) {
+            self.bytes -= session.evict_lowest();
+        }
+        session.bytes < before
+    }
+
+    /// Remembers the id of a closed session. Returns false if it is remembered already.
+    pub(crate) fn remember_closed(&mut self, id: u128, principal: PrincipalId) -> bool {
+        let fresh = self.forgotten_ids.insert(id, ()).is_none();
+        if fresh {
+            self.forgotten.entry(principal).or_default().push_back(id);
+        }
+        if self.forgotten_ids.len() > self.limits.max_forgotten_len {
+            let largest = self.forgotten.iter_mut().max_by_key(|(_, ids)| ids.len());
+            let (&principal, ids) = largest.expect("the table is above its limit");
+            let oldest = ids.pop_front().expect("the longest queue is not empty");
+            if ids.len() == 0 {
+                self.forgotten.remove(&principal);
+            }
+            self.forgotten_ids.remove(&oldest).expect("each closed session is in the set");
+        }
+        fresh
+    }
+
+    /// The number of open sessions, and the number of kept keys.
+    pub fn len(&self) -> (usize, usize) {
+        (self.sessions.len(), self.keys.len())
+    }
+
+    /// Restores a session from a snapshot. Returns false if the session is inconsistent or a duplicate.
+    pub(crate) fn restore_session(&mut self, id: u128, mut session: Session) -> bool {
+        session.bytes = session.answers.iter().map(|(_, answer)| answer.len()).sum();
+        let above = session.answers.first_key_value().is_none_or(|(lowest, _)| *lowest > session.floor);
+        self.bytes += session.bytes;
+        let by_use = self.by_use.entry(session.principal).or_default();
+        let fresh = session.used <= self.uses && by_use.insert(session.used, id).is_none();
+        fresh && above && self.sessions.insert(id, session).is_none()
+    }
+
+    /// The share of a principal in the table of keys. It is created if necessary.
+    pub(crate) fn key_share(&mut self, principal: PrincipalId) -> &mut KeyShare {
+        // The principal may have had a share before, which was dropped with its keys.
+        let since_ms = self.keys_since_ms;
+        self.key_shares.entry(principal).or_insert_with(|| KeyShare { since_ms, ..KeyShare::default() })
+    }
+
+    /// Adds a key with its answer. Returns false if the key exists already, or is older than the last key of its principal.
+    pub(crate) fn add_key(
+        &mut self,
+        principal: PrincipalId,
+        uptime_ms: u64,
+        key: Bytes,
+        answer: Answer,
+    ) -> bool {
+        let bytes = answer.len_with(&key);
+        self.keys_bytes += bytes;
+        let share = self.key_share(principal);
+        share.bytes += bytes;
+        let in_order = uptime_ms >= share.by_age.back().map_or(0, |(before_ms, _)| *before_ms);
+        share.by_age.push_back((uptime_ms, key.clone()));
+        self.keys.insert(key, answer).is_none() && in_order
+    }
+}
+
+impl Session {
+    /// A session without replies.
+    pub(crate) fn new(principal: PrincipalId, (used, used_ms): (u64, u64), floor: u64) -> Session {
+        Session { principal, used, used_ms, floor, answers: SharedMap::default(), bytes: 0 }
+    }
+
+    /// Evicts the reply with the lowest sequence. Returns its length in bytes.
+    fn evict_lowest(&mut self) -> usize {
+        let (sequence, answer) = self.answers.pop_first().expect("there is a reply to evict");
+        self.bytes -= answer.len();
+        self.floor = self.floor.max(sequence);
+        answer.len()
+    }
+}
+
+impl Answer {
+    /// The stored answer for a repeated request, or `IdempotencyConflict` if the request has the same id but a different command.
+    fn seen(&self, command_hash: u64) -> Result<Option<Kept>, ProposeError> {
+        if self.command_hash == command_hash {
+            Ok(Some(self.kept.clone()))
+        } else {
+            Err(ProposeError::IdempotencyConflict)
+        }
+    }
+
+    /// The memory that the answer takes, in bytes. It includes the overhead; otherwise a million empty replies would count as 0 bytes.
+    fn len(&self) -> usize {
+        let reply = if let Kept::Reply(reply) = &self.kept { reply.len() } else { 0 };
+        ANSWER_OVERHEAD_BYTES + reply
+    }
+
+    /// The memory of the answer together with its key, which is stored in the table and in the order of age.
+    fn len_with(&self, key: &Bytes) -> usize {
+        self.len() + 2 * key.len()
+    }
+}
+
+/// The estimated memory that a stored answer needs in addition to its reply bytes: for the table entry, the command hash and the buffer.
+const ANSWER_OVERHEAD_BYTES: usize = 96;
+/// The assumed maximum delay between a client sending a request and the leader appending it, in milliseconds. It allows for slow networks, paused
+/// nodes and the search for a leader. A client that does not set `age_ms` can safely retry a request with a key for this long.
+pub const KEY_DELAY_MS: u64 = 30_000;
+/// When all sessions together exceed their byte limit, the largest session loses `1 / SHRINK_SHARE` of its bytes at a time.
+const SHRINK_SHARE: usize = 16;

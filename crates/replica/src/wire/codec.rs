@@ -1,0 +1,178 @@
+//! The messages between nodes as bytes: the kind of the frame, and its body. `wire.rs` has the encoding of numbers, texts and lists;
+//! `docs/wire-format.md` describes every byte. The handshake agrees on the version. Unused bytes at the end of a body are an error.
+
+use bytes::{Bytes, BytesMut};
+use quorate_raft::level::Level;
+use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::message::Envelope;
+use quorate_raft::snapshot::SnapshotName;
+
+use crate::admin::{ClusterError, ClusterRequest};
+use crate::apply::divergence::StateMark;
+use crate::effect::Answered;
+use crate::error::ProposeError;
+use crate::trace::{Step, StepKind};
+use crate::wire::{ForwardAnswer, PeerMessage};
+use crate::state_machine::DecodeError;
+use crate::wire::fixed::{Reader, Wire, Writer, wire};
+
+/// Encodes a message. Returns the kind of the frame and its body.
+pub fn encode(message: &PeerMessage) -> (u8, Bytes) {
+    let mut out = Writer(BytesMut::with_capacity(BODY_BYTES_ORDINARY));
+    message.put(&mut out);
+    let mut body = out.0.freeze();
+    let kind = body.split_to(1)[0];
+    (kind, body)
+}
+
+/// Decodes a message. Commands, replies and statuses share the memory of `body`.
+///
+/// # Errors
+/// If the bytes are not a message.
+pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
+    let mut from = Reader(body);
+    let message = match kind {
+        1 => {
+            let envelope = Envelope::decode(&mut from.0);
+            PeerMessage::Raft(envelope.map_err(|error| DecodeError::new(error.to_string()))?)
+        }
+        2 => PeerMessage::Forward { proposals: from.take()? },
+        3 => PeerMessage::ForwardReply { answers: from.take()? },
+        4 => PeerMessage::ForwardRead { ticket: from.take()? },
+        5 => PeerMessage::ClusterRequest { ticket: from.take()?, request: from.take()? },
+        6 => PeerMessage::StatusRequest { ticket: from.take()? },
+        7 => PeerMessage::StatusReply { ticket: from.take()?, status: from.rest() },
+        8 => PeerMessage::SnapshotAsk { last: from.take()?, chunk: from.take()? },
+        9 => PeerMessage::SnapshotChunk { name: from.take()?, chunk: from.take()?, bytes: from.rest() },
+        10 => PeerMessage::SnapshotGone { last: from.take()? },
+        11 => PeerMessage::SnapshotFetching { last: from.take()? },
+        12 => PeerMessage::StateMarks { marks: from.take()? },
+        13 => PeerMessage::Introduction { members: from.take()? },
+        _ => return Err(DecodeError::new(format!("message kind {kind} is not known"))),
+    };
+    if from.0.is_empty() { Ok(message) } else { Err(DecodeError::new("bytes left over")) }
+}
+
+impl PeerMessage {
+    /// Appends the kind and the body of the message to `out`.
+    fn put(&self, out: &mut Writer) {
+        match self {
+            PeerMessage::Raft(envelope) => {
+                envelope.encode(&mut out.variant(1).0);
+                out
+            }
+            PeerMessage::Forward { proposals } => {
+                let bytes = proposals.iter().map(|(_, command, _)| command.len() + BYTES_BESIDE_COMMAND);
+                out.0.reserve(bytes.sum());
+                out.variant(2).put(proposals)
+            }
+            PeerMessage::ForwardReply { answers } => out.variant(3).put(answers),
+            PeerMessage::ForwardRead { ticket } => out.variant(4).put(ticket),
+            PeerMessage::ClusterRequest { ticket, request } => out.variant(5).put(ticket).put(request),
+            PeerMessage::StatusRequest { ticket } => out.variant(6).put(ticket),
+            PeerMessage::StatusReply { ticket, status } => out.variant(7).put(ticket).rest(status),
+            PeerMessage::SnapshotAsk { last, chunk } => out.variant(8).put(last).put(chunk),
+            PeerMessage::SnapshotChunk { name, chunk, bytes } => {
+                out.variant(9).put(name).put(chunk).rest(bytes)
+            }
+            PeerMessage::SnapshotGone { last } => out.variant(10).put(last),
+            PeerMessage::SnapshotFetching { last } => out.variant(11).put(last),
+            PeerMessage::StateMarks { marks } => out.variant(12).put(marks),
+            PeerMessage::Introduction { members } => out.variant(13).put(members),
+        };
+    }
+}
+
+impl ProposeError {
+    /// The number of the error, for messages between nodes and for the state hash. Numbers never change and are never reused, because nodes of
+    /// two versions may form a cluster. Texts may change with every release.
+    pub(crate) fn number(&self) -> u8 {
+        let mut out = Writer(BytesMut::new());
+        self.put(&mut out);
+        out.0[0]
+    }
+}
+
+wire! { struct StateMark { index, hash } }
+wire! { struct SnapshotName { last, bytes, check } }
+wire! { struct Level { engine, machine } }
+wire! { struct Answered { outcome, trace } }
+wire! { struct Step { node, at_us, what } }
+
+wire! { enum StepKind {
+    0 => Accepted,
+    1 => Forwarded { leader },
+    2 => Appended { entry },
+    3 => Acknowledged { by },
+    4 => Committed,
+    5 => Applied,
+} }
+
+wire! { enum ForwardAnswer {
+    0 => Answered(answered),
+    1 => ReadIndex { index, time_ms },
+    2 => Cluster(result),
+    3 => NotLeader,
+    4 => Overloaded,
+} }
+
+wire! { enum ProposeError {
+    0 => NoLeader { leader },
+    1 => Overloaded,
+    2 => TooLarge { bytes, max_bytes },
+    3 => TimedOut,
+    4 => RequestIdExpired,
+    5 => SessionUnknown,
+    6 => IdempotencyConflict,
+    7 => Malformed(why),
+    8 => Stopped { sent },
+    9 => ReplyMalformed(why),
+    10 => DiskFull,
+    11 => Removed,
+} }
+
+wire! { enum ClusterRequest {
+    0 => Transfer { to },
+    1 => Change(change),
+    2 => Join { change, max_level },
+} }
+
+wire! { enum Change {
+    0 => Add { node, address, voter, replaces },
+    1 => Promote { node },
+    2 => Remove { node },
+} }
+
+wire! { enum ClusterError {
+    0 => NoLeader { leader },
+    1 => Removed,
+    2 => Overloaded,
+    3 => Refused(refusal),
+    4 => TimedOut,
+    5 => Stopped { sent },
+} }
+
+wire! { enum ClusterRefusal {
+    0 => NotLeader { leader },
+    1 => NotYet,
+    2 => UnderWay,
+    3 => IdInvalid,
+    4 => IdUsed { node, next },
+    5 => AlreadyMember(node),
+    6 => AddressUsed { by },
+    7 => AddressInvalid,
+    8 => NotMember(node),
+    9 => LastVoter,
+    10 => TooMany,
+    11 => NoQuorum { silent },
+    12 => LevelTooLow { level, max_level },
+    13 => NotVoter(node),
+    14 => TransferUnderWay { to },
+    15 => NobodyElse,
+    16 => NotTakenOver { to },
+} }
+
+/// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.
+const BODY_BYTES_ORDINARY: usize = 192;
+/// The encoded size of a forwarded proposal without its command, in bytes.
+const BYTES_BESIDE_COMMAND: usize = 17;

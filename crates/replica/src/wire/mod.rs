@@ -1,0 +1,17 @@
+//! Messages between nodes, and their encoding. `docs/wire-format.md` specifies the bytes.
+//!
+//! - `message`: the message types.
+//! - `codec`: converts a message to and from a frame's kind and body.
+//! - `fixed`: the fixed-layout encoding of forwarded requests and snapshot transfers.
+//! - `command`: the encoding of a command envelope, as stored in the log.
+//! - `validate`: rejects well-formed messages that no correct peer would send.
+
+mod codec;
+pub(crate) mod command;
+pub(crate) mod fixed;
+mod message;
+mod validate;
+
+pub use codec::{decode, encode};
+pub use command::{MAX_ACTOR_BYTES, MAX_ENVELOPE_BYTES, MAX_KEY_BYTES, MAX_TRACE_BYTES};
+pub use message::{ForwardAnswer, PeerMessage};

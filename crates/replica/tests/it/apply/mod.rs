@@ -1,0 +1,6 @@
+//! The applier, timers, feature levels and divergence detection.
+
+pub(crate) mod applier;
+mod divergence;
+mod feature_levels;
+mod timers;

@@ -1,0 +1,167 @@
+//! Durable timers: the leader proposes a wake entry when the timer of the state machine is due, and each node wakes its state machine when it
+//! applies the entry.
+
+use bytes::Bytes;
+use quorate_raft::entry::{Entry, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::message::Message;
+use quorate_raft::types::{EntryId, Index};
+use quorate_replica::apply::Applier;
+use quorate_replica::admin::ClusterRequest;
+use quorate_replica::effect::ApplyBatch;
+use quorate_replica::input::{Input, Ticket};
+use quorate_replica::request::{CommandEnvelope, CommandKind};
+use quorate_replica::session::SessionLimits;
+
+use crate::apply::applier::{PANIC, TIMER, Tally, envelope};
+use crate::support::single_node::{PEER, Solo, propose, raft};
+
+/// Returns the number of calls of the state machine's `wake`.
+fn woken(solo: &Solo) -> usize {
+    solo.applier.state().woken.len()
+}
+
+#[test]
+fn the_leader_wakes_the_state_machine_once_and_not_early() {
+    let mut solo = Solo::leader(|_| {});
+    let now_ms = solo.replica.raft().next_entry_ms().expect("a leader gives a time");
+    let due_ms = now_ms + 50;
+    solo.turn(vec![propose(1, None, TIMER + due_ms, false)]);
+    solo.apply();
+    assert!((40..=50).contains(&solo.replica.next_deadline_ticks()), "the next turn is due with the timer");
+
+    // Each turn takes a millisecond. The test does not run the applier, so the timer becomes due but does not fire.
+    for _ in 0..100 {
+        solo.tick(1);
+        assert_eq!(woken(&solo), 0);
+    }
+    let last = solo.replica.raft().last().index;
+    solo.tick(1);
+    assert_eq!(solo.replica.raft().last().index, last, "one wake entry is on its way at a time");
+    assert!((40..=60).contains(&solo.replica.status().timer_late_ms), "{:?}", solo.replica.status());
+    solo.apply();
+    solo.tick(1);
+    solo.apply();
+    assert_eq!((woken(&solo), solo.replica.status().timer_late_ms), (1, 0));
+    assert_eq!(solo.applier.state().woken[0].entry.index, last);
+    assert!(solo.applier.state().woken[0].timestamp_ms >= due_ms);
+}
+
+#[test]
+fn a_follower_proposes_no_wake_entry() {
+    let mut solo = Solo::follower(|_| {});
+    let timer = envelope(None, TIMER + 1).encode().expect("a command within its limits");
+    let entry =
+        Entry { id: EntryId::new(1, 2), timestamp_ms: 5, uptime_ms: 5, payload: Payload::Command(timer) };
+    let prev = solo.replica.raft().last();
+    let append = Message::AppendRequest { prev, entries: vec![entry], commit: Index(2) };
+    solo.turn(vec![raft(PEER, 1, append)]);
+    solo.apply();
+    solo.sent.clear();
+    (0..100).for_each(|_| solo.tick(1));
+    assert_eq!((solo.replica.raft().last().index, solo.forwarded().len()), (Index(2), 0));
+}
+
+/// A timer fires once, and not before its time, even if the log holds several wake entries for it. An old and a new leader may each propose one.
+#[test]
+fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
+    let mut applier = Applier::new(Tally::default(), Level::FIRST, SessionLimits::default());
+    let command = |index, timestamp_ms, command: &CommandEnvelope| Entry {
+        id: EntryId::new(1, index),
+        timestamp_ms,
+        uptime_ms: 0,
+        payload: Payload::Command(command.encode().expect("a command within its limits")),
+    };
+    let wake = CommandEnvelope { kind: CommandKind::Wake, body: Bytes::new(), ..CommandEnvelope::default() };
+    let entries = vec![
+        command(1, 1, &envelope(None, TIMER + 10)),
+        command(2, 9, &wake),
+        command(3, 10, &wake),
+        command(4, 11, &wake),
+    ];
+    applier.apply(ApplyBatch { entries, waiting: Vec::new() });
+    let woken: Vec<Index> = applier.state().woken.iter().map(|context| context.entry.index).collect();
+    assert_eq!(woken, [Index(3)]);
+}
+
+/// A leader appends some commands and the entry that fires the state machine's timer. A new leader overwrites all these entries. Then the first node
+/// is elected again, now with a shorter log. The timer must still fire, even though no client proposes further commands.
+#[test]
+fn a_leader_that_returns_replaces_its_lost_wake_entry() {
+    let mut solo = Solo::leader_of(3, |_| {});
+    let due_ms = solo.replica.raft().next_entry_ms().expect("a leader gives a time");
+    solo.turn(vec![propose(1, None, TIMER + due_ms, false)]);
+    solo.acknowledge_all(3);
+    solo.apply();
+    let held = solo.replica.raft().last();
+    let impatient = |ticket| Input::Propose {
+        ticket: Ticket(ticket),
+        command: envelope(None, 1),
+        explain: false,
+        patience_ticks: Some(1),
+    };
+    solo.turn((2..10).map(impatient).collect());
+    solo.tick(2);
+    assert_eq!(solo.replica.raft().last().index.0, held.index.0 + 9, "eight commands and the wake entry");
+
+    let (id, times_ms) = (EntryId::new(2, held.index.0 + 1), due_ms + 100);
+    let entry = Entry { id, timestamp_ms: times_ms, uptime_ms: times_ms, payload: Payload::Noop };
+    let append = Message::AppendRequest { prev: held, entries: vec![entry], commit: held.index };
+    solo.turn(vec![raft(PEER, 2, append)]);
+    assert_eq!(solo.replica.raft().last().index.0, held.index.0 + 1);
+    solo.turn(vec![Input::Campaign]);
+    solo.turn(vec![raft(PEER, 3, Message::VoteResponse { granted: true, wall_ms: 0 })]);
+    let matched = solo.replica.raft().last().index;
+    solo.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
+    solo.apply();
+    assert_eq!(woken(&solo), 0);
+    (0..5).for_each(|_| solo.tick(1));
+    let matched = solo.replica.raft().last().index;
+    solo.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
+    solo.apply();
+    assert_eq!(woken(&solo), 1);
+}
+
+#[test]
+#[should_panic(expected = "`wake` panicked at entry 1:")]
+fn a_panic_in_wake_names_its_entry() {
+    let mut solo = Solo::leader(|_| {});
+    solo.turn(vec![propose(1, None, TIMER + PANIC, false)]);
+    for _ in 0..1_000 {
+        solo.apply();
+        solo.tick(1);
+    }
+}
+
+/// A snapshot can hold a timer that is already due. The leader must learn of that timer without a further entry.
+#[test]
+fn the_report_after_a_restore_names_a_timer_that_is_due() {
+    let mut solo = Solo::leader(|_| {});
+    solo.turn(vec![propose(1, None, TIMER, false)]);
+    solo.apply();
+    assert!(matches!(solo.applier.restored(), Input::Applied { wake_at_ms: Some(0), .. }));
+}
+
+/// During a leadership transfer, the leader refuses the proposals that fire the state machine's timer. The pause between their retries must not grow,
+/// so that the timer fires soon after the transfer fails.
+#[test]
+fn a_timer_fires_soon_after_a_failed_transfer() {
+    let mut solo = Solo::leader_of(3, |config| config.retry_pause_ticks = 1);
+    let step = |solo: &mut Solo| {
+        solo.tick(1);
+        solo.acknowledge_all(3);
+        solo.apply();
+    };
+    (0..1_000).for_each(|_| step(&mut solo));
+    let due_ms = solo.replica.raft().next_entry_ms().expect("a leader gives a time") + 10;
+    solo.turn(vec![propose(1, None, TIMER + due_ms, false)]);
+    step(&mut solo);
+    let request = ClusterRequest::Transfer { to: Some(PEER) };
+    solo.turn(vec![Input::Cluster { ticket: Ticket(2), request }]);
+    while solo.cluster_answers.is_empty() {
+        assert_eq!(woken(&solo), 0);
+        step(&mut solo);
+    }
+    (0..5).for_each(|_| step(&mut solo));
+    assert_eq!(woken(&solo), 1);
+}

@@ -1,0 +1,270 @@
+//! One replica that a test drives by hand.
+
+use bytes::Bytes;
+use quorate_raft::config::Config;
+use quorate_raft::entry::Membership;
+use quorate_raft::level::Level;
+use quorate_raft::message::{Envelope, Message, Standing};
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{Durable, Fact};
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
+use quorate_replica::apply::Applier;
+use quorate_replica::admin::ClusterOutcome;
+use quorate_replica::config::ReplicaConfig;
+use quorate_replica::apply::Difference;
+use quorate_replica::effect::{Answered, ApplyBatch, Effect, FetchPurpose};
+use quorate_replica::error::{ProposeError, ReadError};
+use quorate_replica::trace::LeaderTrace;
+use quorate_replica::input::{Input, Now, Ticket};
+use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::replica::Replica;
+use quorate_replica::request::RequestId;
+use quorate_replica::session::SessionLimits;
+
+use crate::apply::applier::{Tally, envelope};
+
+/// A single replica, node 1, for which the test plays all peers. Its clock advances by a millisecond with each batch of inputs.
+pub(crate) struct Solo {
+    pub(crate) replica: Replica,
+    pub(crate) applier: Applier<Tally>,
+    pub(crate) now_us: u64,
+    /// Batches that the applier has not applied yet.
+    pub(crate) batches: Vec<ApplyBatch>,
+    /// Answers to local callers, in order.
+    pub(crate) answers: Vec<(Ticket, Answered)>,
+    /// Answers to reads, in order.
+    pub(crate) reads: Vec<(Ticket, Result<Index, ReadError>)>,
+    /// The time of the last read that was served, in milliseconds since 1970.
+    pub(crate) read_ms: u64,
+    pub(crate) sent: Vec<(NodeId, PeerMessage)>,
+    /// The replica's answers to leadership transfers and membership changes, oldest first.
+    pub(crate) cluster_answers: Vec<(Ticket, ClusterOutcome)>,
+    /// The first and last index of each range of entries that the replica has asked to read from the log. `Solo` only records these requests; it does
+    /// not answer them.
+    pub(crate) fetches: Vec<(Index, Index)>,
+    pub(crate) diverged: Vec<(Index, Vec<NodeId>, bool)>,
+    /// The reasons why messages of peers were refused, in order.
+    pub(crate) ignored: Vec<&'static str>,
+    /// The effects for snapshots, in order.
+    pub(crate) snapshots: Vec<Effect>,
+    /// The proposal traces that the replica has reported with `Effect::Traced`, in order.
+    pub(crate) traces: Vec<LeaderTrace>,
+    /// The replica's reactions when a peer refuses this node's start number, in order. `Some(n)`: use a number above `n` (`Effect::StartAbove`).
+    /// `None`: stop the node (`Effect::Superseded`).
+    pub(crate) starts: Vec<Option<u64>>,
+}
+
+pub(crate) const ME: NodeId = NodeId::new(1);
+pub(crate) const PEER: NodeId = NodeId::new(2);
+
+impl Solo {
+    pub(crate) fn new(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
+        // `id_given: 3` marks the node ids up to 3 as assigned. So the replica accepts messages from nodes 2 and 3 even if they are not voters.
+        let members = Membership::of_voters((1..=voters).map(NodeId::new));
+        Solo::of(Stored::bootstrap(Membership { id_given: 3, ..members }), change)
+    }
+
+    pub(crate) fn of(stored: Stored, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
+        let mut config = ReplicaConfig::new(77, 1);
+        config.proposal_timeout_ticks = 1_000;
+        config.read_timeout_ticks = 1_000;
+        config.forward_retry_ticks = 100;
+        change(&mut config);
+        Solo {
+            replica: Replica::new(config, Raft::new(Config::new(ME), stored)),
+            applier: Applier::new(Tally::default(), Level::FIRST, SessionLimits::default()),
+            now_us: 0,
+            batches: Vec::new(),
+            answers: Vec::new(),
+            reads: Vec::new(),
+            read_ms: 0,
+            sent: Vec::new(),
+            cluster_answers: Vec::new(),
+            fetches: Vec::new(),
+            diverged: Vec::new(),
+            ignored: Vec::new(),
+            snapshots: Vec::new(),
+            traces: Vec::new(),
+            starts: Vec::new(),
+        }
+    }
+
+    /// Creates the leader of a cluster with one voter. The node has already opened the session that it uses for proposals without a request id.
+    pub(crate) fn leader(change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
+        let mut solo = Solo::new(1, change);
+        solo.turn(vec![Input::Campaign]);
+        solo.turn(vec![propose(1_000_000, None, 0, false)]);
+        while solo.answers.is_empty() {
+            assert!(!solo.batches.is_empty(), "the first proposal is on its way to the applier");
+            solo.apply();
+        }
+        assert_eq!(solo.answers.pop().map(|(ticket, _)| ticket), Some(Ticket(1_000_000)));
+        solo
+    }
+
+    /// The leader of `voters` voters in term 1. Its own session is open.
+    pub(crate) fn leader_of(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
+        let mut solo = Solo::new(voters, change);
+        solo.turn(vec![Input::Campaign]);
+        let vote = |peer| raft(NodeId::new(peer), 1, Message::VoteResponse { granted: true, wall_ms: 0 });
+        solo.turn((2..=voters).map(vote).collect());
+        solo.turn(vec![propose(1_000_000, None, 0, false)]);
+        while solo.answers.is_empty() {
+            solo.acknowledge_all(voters);
+            solo.apply();
+        }
+        solo.answers.clear();
+        solo.sent.clear();
+        solo
+    }
+
+    /// All other voters acknowledge the log of this leader.
+    pub(crate) fn acknowledge_all(&mut self, voters: u64) {
+        let matched = self.replica.raft().last().index;
+        let answer = |peer| raft(NodeId::new(peer), 1, Message::AppendResponse { matched });
+        self.turn((2..=voters).map(answer).collect());
+    }
+
+    /// One of three voters, with node 2 as its leader in term 1.
+    pub(crate) fn follower(change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
+        let mut solo = Solo::new(3, change);
+        solo.turn(vec![raft(PEER, 1, heartbeat(1, 1))]);
+        solo.sent.clear();
+        solo
+    }
+
+    /// Runs a turn, and further turns for finished writes. The applier does nothing.
+    pub(crate) fn turn(&mut self, inputs: Vec<Input>) {
+        let mut inputs = inputs;
+        loop {
+            self.now_us += 1_000;
+            self.replica.begin_turn(Now { monotonic_us: self.now_us, wall_ms: self.now_us / 1_000 });
+            inputs.drain(..).for_each(|input| self.replica.step(input));
+            for effect in self.replica.drain() {
+                match effect {
+                    Effect::Send { to, message } => self.sent.push((to, message)),
+                    Effect::Persist(write) => {
+                        inputs.push(Input::Persisted(write.number));
+                        let released = write.barrier.release(Durable::attest(write.number));
+                        self.sent.extend(released.into_iter().map(|out| (out.to, PeerMessage::Raft(out))));
+                    }
+                    Effect::Apply(batch) => self.batches.push(batch),
+                    Effect::Read { ticket, index, time_ms } => {
+                        self.reads.push((ticket, Ok(index)));
+                        self.read_ms = time_ms;
+                    }
+                    Effect::RefuseRead { ticket, error } => self.reads.push((ticket, Err(error))),
+                    Effect::Answer { ticket, answered } => self.answers.push((ticket, answered)),
+                    Effect::Fetch { purpose, from, through, .. } => {
+                        assert_eq!(purpose, FetchPurpose::Apply, "no peer is behind the window");
+                        self.fetches.push((from, through));
+                    }
+                    Effect::Diverged(Difference { index, from, outvoted }) => {
+                        self.diverged.push((index, from, outvoted))
+                    }
+                    effect @ (Effect::TakeSnapshot { .. }
+                    | Effect::Compact { .. }
+                    | Effect::Restore { .. }
+                    | Effect::ReadChunk { .. }
+                    | Effect::StoreChunk { .. }
+                    | Effect::DiscardSnapshot) => self.snapshots.push(effect),
+                    Effect::AnswerCluster { ticket, result } => self.cluster_answers.push((ticket, result)),
+                    Effect::Fact(Fact::Ignored { reason, .. }) => self.ignored.push(reason),
+                    Effect::Traced(traced) => self.traces.push(*traced),
+                    Effect::StartAbove { known } => self.starts.push(Some(known)),
+                    Effect::Superseded { .. } => self.starts.push(None),
+                    Effect::Fact(_) => {}
+                }
+            }
+            if inputs.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Applies all batches.
+    pub(crate) fn apply(&mut self) {
+        let mut reports = Vec::new();
+        for batch in std::mem::take(&mut self.batches) {
+            let applied = self.applier.apply(batch);
+            reports.push(applied.report);
+            for answer in applied.answers {
+                self.answers.push((answer.ticket, answer.finish(self.now_us)));
+            }
+        }
+        self.turn(reports);
+    }
+
+    pub(crate) fn tick(&mut self, elapsed: u64) {
+        self.turn(vec![Input::Tick { elapsed }]);
+    }
+
+    /// Takes the forwarded proposals out of the sent messages.
+    pub(crate) fn forwarded(&mut self) -> Vec<(NodeId, Ticket, Bytes)> {
+        let mut found = Vec::new();
+        for (to, message) in self.sent.drain(..) {
+            if let PeerMessage::Forward { proposals } = message {
+                found.extend(proposals.into_iter().map(|(ticket, command, _)| (to, ticket, command)));
+            }
+        }
+        found
+    }
+
+    pub(crate) fn outcomes(&mut self) -> Vec<(u64, Result<u64, ProposeError>)> {
+        let number = |bytes: Bytes| u64::from_le_bytes(bytes[..].try_into().unwrap());
+        self.answers.drain(..).map(|(ticket, answered)| (ticket.0, answered.outcome.map(number))).collect()
+    }
+}
+
+pub(crate) fn propose(ticket: u64, request_id: Option<RequestId>, amount: u64, explain: bool) -> Input {
+    Input::Propose {
+        ticket: Ticket(ticket),
+        command: envelope(request_id, amount),
+        explain,
+        patience_ticks: None,
+    }
+}
+
+/// The answer of a follower to the heartbeat of `round`. `wall_ms` is its wall clock, or 0 if that is unknown.
+pub(crate) fn heartbeat_answer(round: u64, wall_ms: u64) -> Message {
+    Message::HeartbeatResponse {
+        round,
+        standing: Standing::default(),
+        wall_ms,
+        features: Level::default(),
+        promise_us: 0,
+        loss: 0,
+        seal: 0,
+    }
+}
+
+pub(crate) fn raft(from: NodeId, term: u64, message: Message) -> Input {
+    let envelope = Envelope { from, to: ME, term: Term(term), message };
+    Input::Received { from, message: PeerMessage::Raft(envelope) }
+}
+
+pub(crate) fn answer(from: NodeId, ticket: Ticket, answer: ForwardAnswer) -> Input {
+    Input::Received { from, message: PeerMessage::ForwardReply { answers: vec![(ticket, answer)] } }
+}
+
+pub(crate) fn answered(amount: u64) -> ForwardAnswer {
+    let outcome = Ok(Bytes::copy_from_slice(&amount.to_le_bytes()));
+    ForwardAnswer::Answered(Answered { outcome, trace: None })
+}
+
+pub(crate) fn key() -> Option<RequestId> {
+    Some(RequestId::Key(Bytes::from_static(b"key")))
+}
+
+/// Builds a heartbeat that does not ask the follower to support a leader lease.
+pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
+    Message::Heartbeat {
+        commit: Index(commit),
+        round,
+        asks_promise: false,
+        held: EntryId::ZERO,
+        seal: 0,
+        loss: None,
+    }
+}

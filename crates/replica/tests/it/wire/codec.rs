@@ -1,0 +1,359 @@
+//! Tests of the encodings of messages and commands. A round trip returns the original value. Invalid input never causes a panic, or an allocation
+//! that is out of proportion to the input's length.
+
+use bytes::Bytes;
+use quorate_raft::level::Level;
+use quorate_raft::membership::{Change, ClusterRefusal};
+use quorate_raft::message::Envelope;
+use quorate_raft::snapshot::SnapshotName;
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
+use quorate_replica::admin::{ClusterError, ClusterRequest};
+use quorate_replica::wire::MAX_ENVELOPE_BYTES;
+use quorate_replica::apply::StateMark;
+use quorate_replica::effect::Answered;
+use quorate_replica::error::ProposeError;
+use quorate_replica::trace::{Step, StepKind};
+use quorate_replica::input::Ticket;
+use quorate_replica::wire;
+use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
+use quorate_replica::state_machine::Codec;
+
+use crate::support::single_node::heartbeat;
+
+fn envelopes() -> Vec<CommandEnvelope> {
+    let session = RequestId::Session { session: u128::MAX - 5, sequence: 7, acknowledged: 6 };
+    vec![
+        CommandEnvelope::default(),
+        CommandEnvelope {
+            kind: CommandKind::OpenSession,
+            request_id: Some(RequestId::Session { session: 1, sequence: 0, acknowledged: 0 }),
+            node_session: true,
+            ..CommandEnvelope::default()
+        },
+        CommandEnvelope {
+            kind: CommandKind::User,
+            request_id: Some(session),
+            principal: PrincipalId(7),
+            actor: Some("ann".into()),
+            trace: Some("00-aa-bb-01".into()),
+            baggage: Some("tenant=7".into()),
+            age_ms: 0,
+            node_session: false,
+            body: Bytes::from_static(b"\x00body"),
+        },
+        CommandEnvelope {
+            request_id: Some(RequestId::Key(Bytes::from(vec![b'k'; 64]))),
+            actor: Some("a".repeat(256)),
+            trace: Some("t".repeat(55)),
+            baggage: Some("b".repeat(1024 - 55)),
+            age_ms: u64::MAX,
+            principal: PrincipalId(u64::MAX),
+            node_session: true,
+            body: Bytes::from_static(b"x"),
+            ..CommandEnvelope::default()
+        },
+    ]
+}
+
+fn answers() -> Vec<ForwardAnswer> {
+    let node = NodeId::new(3);
+    let kinds = [
+        StepKind::Accepted,
+        StepKind::Forwarded { leader: node },
+        StepKind::Appended { entry: EntryId::new(4, 9) },
+        StepKind::Acknowledged { by: node },
+        StepKind::Committed,
+        StepKind::Applied,
+    ];
+    let steps: Vec<Step> =
+        kinds.into_iter().zip(0..).map(|(what, at_us)| Step { node, at_us, what }).collect();
+    let errors = [
+        ProposeError::NoLeader { leader: None },
+        ProposeError::NoLeader { leader: Some(node) },
+        ProposeError::Overloaded,
+        ProposeError::TooLarge { bytes: 9, max_bytes: 8 },
+        ProposeError::TimedOut,
+        ProposeError::RequestIdExpired,
+        ProposeError::SessionUnknown,
+        ProposeError::IdempotencyConflict,
+        ProposeError::Malformed("why".into()),
+        ProposeError::ReplyMalformed("why".into()),
+        ProposeError::Stopped { sent: true },
+        ProposeError::Stopped { sent: false },
+        ProposeError::DiskFull,
+        ProposeError::Removed,
+    ];
+    let mut answers = vec![
+        ForwardAnswer::NotLeader,
+        ForwardAnswer::Overloaded,
+        ForwardAnswer::ReadIndex { index: Index(0), time_ms: u64::MAX },
+        ForwardAnswer::Answered(Answered { outcome: Ok(Bytes::from_static(b"yes")), trace: Some(steps) }),
+        ForwardAnswer::Answered(Answered { outcome: Ok(Bytes::new()), trace: Some(vec![]) }),
+    ];
+    answers
+        .extend(errors.map(|error| ForwardAnswer::Answered(Answered { outcome: Err(error), trace: None })));
+    answers
+}
+
+fn messages() -> Vec<PeerMessage> {
+    let proposals =
+        vec![(Ticket(1), Bytes::from_static(b"first"), false), (Ticket(u64::MAX), Bytes::new(), true)];
+    let mut messages = vec![
+        PeerMessage::Raft(Envelope {
+            from: NodeId::new(1),
+            to: NodeId::new(2),
+            term: Term(3),
+            message: heartbeat(4, 5),
+        }),
+        PeerMessage::Forward { proposals },
+        PeerMessage::ForwardReply {
+            answers: answers().into_iter().zip(1..).map(|(a, n)| (Ticket(n), a)).collect(),
+        },
+        PeerMessage::ForwardRead { ticket: Ticket(8) },
+        PeerMessage::StatusRequest { ticket: Ticket(9) },
+        PeerMessage::StatusReply { ticket: Ticket(9), status: Bytes::from_static(b"fine") },
+        PeerMessage::SnapshotAsk { last: EntryId::new(3, 9), chunk: 7 },
+        PeerMessage::SnapshotChunk {
+            name: SnapshotName { last: EntryId::new(3, 9), bytes: 1 << 40, check: 77 },
+            chunk: 8,
+            bytes: Bytes::from_static(b"a chunk"),
+        },
+        PeerMessage::SnapshotGone { last: EntryId::new(3, 9) },
+        PeerMessage::SnapshotFetching { last: EntryId::new(3, 9) },
+        PeerMessage::StateMarks {
+            marks: vec![
+                StateMark { index: Index(64), hash: 7 },
+                StateMark { index: Index(128), hash: u64::MAX },
+            ],
+        },
+    ];
+    messages.extend(cluster_messages());
+    messages
+}
+
+fn cluster_messages() -> Vec<PeerMessage> {
+    let node = NodeId::new(3);
+    let ticket = Ticket(5);
+    let mut results = vec![
+        Ok(Some(node)),
+        Ok(None),
+        Err(ClusterError::Removed),
+        Err(ClusterError::NoLeader { leader: None }),
+        Err(ClusterError::NoLeader { leader: Some(node) }),
+        Err(ClusterError::Overloaded),
+        Err(ClusterError::TimedOut),
+        Err(ClusterError::Stopped { sent: true }),
+        Err(ClusterError::Stopped { sent: false }),
+    ];
+    let reasons = [
+        ClusterRefusal::NotLeader { leader: None },
+        ClusterRefusal::NotYet,
+        ClusterRefusal::UnderWay,
+        ClusterRefusal::IdUsed { node, next: NodeId::new(9) },
+        ClusterRefusal::AlreadyMember(node),
+        ClusterRefusal::AddressUsed { by: node },
+        ClusterRefusal::AddressInvalid,
+        ClusterRefusal::NotMember(node),
+        ClusterRefusal::LastVoter,
+        ClusterRefusal::TooMany,
+        ClusterRefusal::IdInvalid,
+        ClusterRefusal::NoQuorum { silent: vec![node, NodeId::new(9)] },
+        ClusterRefusal::LevelTooLow {
+            level: Level { engine: 1, machine: 3 },
+            max_level: Level { engine: 2, machine: 2 },
+        },
+        ClusterRefusal::NotVoter(node),
+        ClusterRefusal::TransferUnderWay { to: node },
+        ClusterRefusal::NobodyElse,
+        ClusterRefusal::NotTakenOver { to: node },
+    ];
+    results.extend(reasons.map(|reason| Err(ClusterError::Refused(reason))));
+    let answers = results.into_iter().map(|result| (ticket, ForwardAnswer::Cluster(result))).collect();
+    let replies = [PeerMessage::ForwardReply { answers }].into_iter();
+    let changes = [
+        Change::Add { node: Some(node), address: "żółw:1".into(), voter: true, replaces: Some(node) },
+        Change::Add { node: None, address: String::new(), voter: false, replaces: None },
+        Change::Promote { node },
+        Change::Remove { node },
+    ];
+    let requests = [None, Some(node)].map(|to| ClusterRequest::Transfer { to }).into_iter();
+    let joins = changes
+        .clone()
+        .map(|change| ClusterRequest::Join { change, max_level: Level { engine: 1, machine: 7 } });
+    let requests = requests.chain(changes.map(ClusterRequest::Change)).chain(joins);
+    let requests = requests.map(|request| PeerMessage::ClusterRequest { ticket, request });
+    let introduced = vec![(node, "żółw:1".to_owned()), (NodeId::new(4), String::new())];
+    let introductions = [PeerMessage::Introduction { members: introduced }];
+    replies.chain(requests).chain(introductions).collect()
+}
+
+#[test]
+fn every_envelope_comes_back_and_its_body_is_not_copied() {
+    for envelope in envelopes() {
+        let bytes = envelope.encode().unwrap();
+        assert!(bytes.len() <= envelope.body.len() + MAX_ENVELOPE_BYTES);
+        let decoded = CommandEnvelope::decode(&bytes).unwrap();
+        assert_eq!(decoded, envelope);
+        if !decoded.body.is_empty() {
+            let within = bytes.as_ptr_range();
+            assert!(within.contains(&decoded.body.as_ptr()), "the body is a slice of the buffer");
+        }
+    }
+}
+
+#[test]
+fn every_message_comes_back() {
+    for message in messages() {
+        let (kind, body) = wire::encode(&message);
+        assert_eq!(wire::decode(kind, body), Ok(message));
+    }
+}
+
+/// Pins the encoded bytes with a checksum, because two releases must understand each other during an upgrade. A round-trip test would still pass if
+/// the encoder and the decoder changed together.
+#[test]
+fn the_bytes_of_messages_never_change() {
+    let frames = messages().into_iter().map(|message| wire::encode(&message));
+    let bytes: Vec<u8> = frames.flat_map(|(kind, body)| [kind].into_iter().chain(body)).collect();
+    let checksum = bytes.iter().fold(0u64, |sum, byte| sum.wrapping_mul(257).wrapping_add(u64::from(*byte)));
+    assert_eq!(
+        (bytes.len(), checksum),
+        (1_591, 0x4955_e1ed_c91b_3bc9),
+        "only a new example may change these numbers"
+    );
+}
+
+#[test]
+fn a_field_that_is_not_known_is_skipped_and_one_out_of_order_is_refused() {
+    let known = &envelopes()[2];
+    let bytes = known.encode().unwrap();
+    let body_at = bytes.len() - known.body.len() - 1;
+    let with = |field: &[u8]| Bytes::from([&bytes[..body_at], field, &bytes[body_at..]].concat());
+    assert_eq!(CommandEnvelope::decode(&with(&[200, 2, 0, 1, 2])).as_ref(), Ok(known));
+    assert!(CommandEnvelope::decode(&with(&[3, 1, 0, b'x'])).is_err(), "a field that stands again");
+    assert!(CommandEnvelope::decode(&with(&[200, 255, 255, 1])).is_err(), "a field beyond the end");
+}
+
+#[test]
+fn an_envelope_of_another_version_or_kind_is_refused_in_words() {
+    for (bytes, words) in [
+        (&b"\x02\x00\x00"[..], "envelope version 2"),
+        (b"\x01\x09\x00", "command kind 9"),
+        (b"\x01", "less than two bytes"),
+        (b"\x01\x00", "without a body"),
+    ] {
+        let error = CommandEnvelope::decode(&Bytes::from_static(bytes)).unwrap_err();
+        assert!(error.what.contains(words), "{error}");
+    }
+}
+
+#[test]
+fn a_field_above_its_limit_is_not_written() {
+    for (what, envelope) in [
+        ("actor", CommandEnvelope { actor: Some("a".repeat(257)), ..CommandEnvelope::default() }),
+        ("trace context", CommandEnvelope { trace: Some("t".repeat(1025)), ..CommandEnvelope::default() }),
+        (
+            "request key",
+            CommandEnvelope {
+                request_id: Some(RequestId::Key(Bytes::from(vec![1; 65]))),
+                ..CommandEnvelope::default()
+            },
+        ),
+        (
+            "empty request key",
+            CommandEnvelope { request_id: Some(RequestId::Key(Bytes::new())), ..CommandEnvelope::default() },
+        ),
+    ] {
+        let error = envelope.encode().unwrap_err();
+        assert!(error.what.contains(what), "{error}");
+    }
+}
+
+/// An eight-byte message that claims to hold up to 2^32 - 1 items is refused, without allocating memory for the items.
+#[test]
+fn a_count_above_the_bytes_is_refused_before_memory_is_taken() {
+    for kind in [2, 3] {
+        for count in [1, 1 << 20, u32::MAX] {
+            let mut body = count.to_le_bytes().to_vec();
+            body.extend_from_slice(&[0; 4]);
+            assert!(wire::decode(kind, Bytes::from(body)).is_err(), "kind {kind}, count {count}");
+        }
+    }
+}
+
+/// Decodes messages that are truncated at every byte, and a hundred thousand randomly damaged ones. The result is an error or a value, never a panic.
+/// A decoded message (other than a Raft message) stays equal when it is encoded and decoded again.
+#[test]
+fn damaged_bytes_never_panic() {
+    let mut state = 7u64;
+    let mut chance = move |below: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        usize::try_from((state >> 33) % below as u64).unwrap()
+    };
+    let mut samples: Vec<(Option<u8>, Bytes)> =
+        envelopes().iter().map(|envelope| (None, envelope.encode().unwrap())).collect();
+    samples.extend(messages().iter().map(|message| {
+        let (kind, body) = wire::encode(message);
+        (Some(kind), body)
+    }));
+    let read = |kind: Option<u8>, bytes: Bytes| match kind {
+        None => drop(CommandEnvelope::decode(&bytes)),
+        Some(kind) => {
+            if let Ok(message) = wire::decode(kind, bytes.clone())
+                && !matches!(message, PeerMessage::Raft(_))
+            {
+                let again = wire::encode(&message).1;
+                assert_eq!(wire::decode(kind, again), Ok(message), "what was read can be written");
+            }
+        }
+    };
+    for (kind, bytes) in &samples {
+        for end in 0..bytes.len() {
+            let cut = bytes.slice(..end);
+            match kind {
+                None => drop(CommandEnvelope::decode(&cut)),
+                // A status may have any length, so the decoder cannot detect a truncated status.
+                Some(7) if end >= 8 => {}
+                // The content of a snapshot chunk may have any length, so the decoder cannot detect a truncated chunk.
+                Some(9) if end >= 40 => {}
+                Some(kind) => {
+                    assert!(wire::decode(*kind, cut.clone()).is_err(), "kind {kind} cut at {end}")
+                }
+            }
+        }
+    }
+    for _ in 0..100_000 {
+        let (kind, bytes) = &samples[chance(samples.len())];
+        let mut bytes = bytes.to_vec();
+        for _ in 0..=chance(3) {
+            let at = chance(bytes.len().max(1));
+            match chance(3) {
+                0 if at < bytes.len() => bytes[at] = u8::try_from(chance(256)).unwrap(),
+                1 if at < bytes.len() => bytes[at] ^= 1 << chance(8),
+                2 => bytes.truncate(at),
+                _ => bytes.push(u8::try_from(chance(256)).unwrap()),
+            }
+        }
+        let kind = kind.map(|kind| if chance(50) == 0 { u8::try_from(chance(256)).unwrap() } else { kind });
+        read(kind, Bytes::from(bytes));
+    }
+}
+
+#[test]
+fn small_values_have_a_form() {
+    fn check<T: Codec + PartialEq + std::fmt::Debug + Clone>(value: T, bytes: &[u8]) {
+        let mut out = Vec::new();
+        value.encode(&mut out);
+        assert_eq!(out, bytes);
+        assert_eq!(T::decode(&Bytes::from(out)), Ok(value));
+    }
+    check((), b"");
+    check(258u64, &[2, 1, 0, 0, 0, 0, 0, 0]);
+    check("żółw".to_owned(), "żółw".as_bytes());
+    check(vec![1u8, 2], &[1, 2]);
+    check(Bytes::from_static(b"ab"), b"ab");
+    assert!(u64::decode(&Bytes::from_static(b"1234567")).is_err());
+    assert!(<()>::decode(&Bytes::from_static(b"1")).is_err());
+    assert!(String::decode(&Bytes::from_static(b"\xff")).is_err());
+}

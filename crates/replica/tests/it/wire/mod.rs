@@ -1,0 +1,4 @@
+//! Message encodings, and messages from hostile peers.
+
+mod codec;
+mod hostile;

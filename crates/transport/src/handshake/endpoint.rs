@@ -1,0 +1,198 @@
+//! The identity that a node shows on a connection, and its checks of the node on the other side. All links and the
+//! listener of one node share it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
+use quorate_tls::{Holder, Shown as Certificate, Tls};
+
+use crate::handshake::bootstrap::SharedBootstrap;
+use crate::config::TransportConfig;
+use crate::error::{LinkError, Refusal, RefusalCode};
+
+/// The identity of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster of the node. A connection from another cluster is refused.
+    pub cluster: ClusterId,
+    /// The Raft group of the node within the cluster.
+    pub group: GroupId,
+    /// The node's id.
+    pub node: NodeId,
+    /// The random id of the node's data directory, as shown to the other side of the connection. A node that has lost its disk comes back with a
+    /// different incarnation.
+    pub incarnation: u128,
+}
+
+/// The values in a handshake by which a peer detects that the sender's data directory was replaced or is an older copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shown {
+    /// The random id of the node's data directory. A new directory has a different incarnation.
+    pub incarnation: u128,
+    /// Identifies the current run of the node. A peer that has seen a later run knows that the node uses an older copy of its data directory.
+    pub start: StartId,
+    /// Whether the node neither votes nor counts, because it has lost data.
+    pub behind: bool,
+}
+
+/// Which of the two nodes opened a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Opener {
+    /// This node opened the connection. It got the peer's address from the settings, from the log or from another peer.
+    ThisNode,
+    /// The peer opened the connection. This node did not dial a known address, so it has less evidence that the peer's claimed node id is true.
+    Peer,
+}
+
+/// Why a node is refused after its handshake message. The text goes to the log of this node and is never sent.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PeerFault {
+    /// This node does not know the other one as a member.
+    #[error("the node is not a member")]
+    UnknownNode,
+    /// The peer's incarnation (the id of its data directory) differs from the recorded one, and this node has not found it at the peer's address.
+    #[error("its incarnation was {known:032x} before")]
+    OtherIncarnation {
+        /// The incarnation that this node has recorded for the peer.
+        known: u128,
+    },
+    /// The peer runs on a data directory that a later incarnation has replaced.
+    #[error("its data directory was replaced by a later one")]
+    RetiredIncarnation,
+    /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data directory, or a second process has started on a
+    /// copy of that directory.
+    #[error("a newer start of the node is known: number {}", known.number)]
+    OlderStart {
+        /// The id of the peer's most recent start that this node has seen.
+        known: StartId,
+    },
+    /// The check failed, because the file of known peers cannot be read or written.
+    #[error("{0}")]
+    Unanswered(String),
+}
+
+impl PeerFault {
+    /// The refusal that the node `local` sends to `peer`. It holds nothing that would help another process to pretend
+    /// to be `peer`.
+    fn refusal(&self, local: NodeId, peer: NodeId) -> Refusal {
+        match self {
+            PeerFault::OlderStart { known } => Refusal {
+                code: RefusalCode::OlderStart,
+                text: format!(
+                    "{local} knows a newer start of {peer}: {peer} runs on an older copy of its data directory, or beside another \
+                     process on a copy"
+                ),
+                known_start: Some(*known),
+            },
+            PeerFault::UnknownNode => Refusal {
+                code: RefusalCode::UnknownNode,
+                known_start: None,
+                text: format!(
+                    "{local} does not know {peer} as a member: list the same members on all nodes, or correct the id of {peer}"
+                ),
+            },
+            PeerFault::OtherIncarnation { .. } => Refusal {
+                code: RefusalCode::OtherIncarnation,
+                known_start: None,
+                text: format!(
+                    "{local} knows {peer} with another data directory, and accepts a new one only after it has reached it at the address of \
+                     {peer}. If this lasts, check that address, and that only one process runs as {peer}"
+                ),
+            },
+            PeerFault::RetiredIncarnation => Refusal {
+                code: RefusalCode::OtherIncarnation,
+                known_start: None,
+                text: format!(
+                    "{peer} has been a member with a newer data directory since it last used this one: start it with that directory, or with \
+                     an empty one"
+                ),
+            },
+            PeerFault::Unanswered(_) => Refusal {
+                code: RefusalCode::Unanswered,
+                known_start: None,
+                text: format!("{local} cannot tell now whether {peer} is a known member: its log says why"),
+            },
+        }
+    }
+}
+
+/// The identity of this node and its checks of other nodes.
+#[derive(Clone)]
+pub struct Endpoint {
+    /// The identity of this node. Handshakes take the cluster from `bootstrap` and the incarnation from `incarnation_for` instead.
+    pub identity: Identity,
+    /// The cluster of this node, or the search for it.
+    pub bootstrap: Arc<SharedBootstrap>,
+    /// Returns the incarnation (the id of the data directory) that this node sends to the given peer. Each peer gets a different value, so a peer cannot
+    /// use its value to impersonate this node to other peers.
+    pub incarnation_for: Arc<dyn Fn(NodeId) -> u128 + Send + Sync>,
+    /// The limits and timeouts of the connections.
+    pub config: TransportConfig,
+    /// The certificates of this node. Without them connections are not encrypted.
+    pub tls: Option<Tls>,
+    /// Returns the `StartId` that this node sends in handshakes. The id can change at run time: the node raises its start number if a peer has seen a
+    /// more recent start.
+    pub start: Arc<dyn Fn() -> StartId + Send + Sync>,
+    /// Returns whether this node neither votes nor counts, because it has lost data.
+    pub is_behind: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Decides whether this node accepts a peer, given the incarnation and the `StartId` from the peer's handshake. Called in each incoming and
+    /// outgoing handshake, after the cluster, group and node ids were checked. The function may block on file I/O, so it runs on a blocking thread.
+    pub check_peer: Arc<dyn Fn(NodeId, Shown, Opener) -> Result<(), PeerFault> + Send + Sync>,
+    /// Returns whether the given node is a cluster member. Non-members together get only a few connections and a small part of the inbox.
+    pub is_member: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
+}
+
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Endpoint")
+            .field("identity", &self.identity)
+            .field("config", &self.config)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Endpoint {
+    /// The identity that this node shows to a peer.
+    pub(crate) fn identity_for(&self, peer: NodeId) -> Identity {
+        let cluster = self.bootstrap.cluster().unwrap_or(ClusterId::NIL);
+        Identity { cluster, incarnation: (self.incarnation_for)(peer), ..self.identity }
+    }
+}
+
+/// Checks that the certificate of the other side is for the node `peer`.
+pub(crate) fn check_certificate(certificate: Option<&Certificate>, peer: NodeId) -> Result<(), Refusal> {
+    match certificate {
+        Some(Certificate { holder, .. }) if *holder != Holder::Node(peer.get()) => Err(Refusal {
+            code: RefusalCode::WrongCertificate,
+            text: format!(
+                "the certificate is for {holder}, not for node {0}: give node {0} the directory that `quorate cert node {0}` makes",
+                peer.get()
+            ),
+            known_start: None,
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Waits until the certificate of the other side is no longer valid. Never ends without TLS.
+pub(crate) async fn certificate_ends(tls: Option<Tls>, certificate: Option<Certificate>) -> LinkError {
+    match (tls, certificate) {
+        (Some(tls), Some(certificate)) => LinkError::Certificate(tls.until_refused(&certificate).await),
+        (None, _) | (_, None) => std::future::pending().await,
+    }
+}
+
+/// Runs [`Endpoint::check_peer`] with `spawn_blocking`. If the check fails, returns the refusal for the peer, and an error message for this node to log.
+pub(crate) async fn check_peer(
+    endpoint: &Endpoint,
+    peer: NodeId,
+    shown: Shown,
+    opener: Opener,
+) -> Result<(), (Refusal, String)> {
+    let check = endpoint.check_peer.clone();
+    let verdict = tokio::task::spawn_blocking(move || check(peer, shown, opener))
+        .await
+        .unwrap_or_else(|error| Err(PeerFault::Unanswered(error.to_string())));
+    verdict.map_err(|fault| (fault.refusal(endpoint.identity.node, peer), fault.to_string()))
+}

@@ -1,0 +1,525 @@
+//! The handshake: the first message of the caller names both nodes, the cluster and the supported versions; the
+//! called node accepts or refuses. docs/wire-format.md describes the bytes.
+//!
+//! ```text
+//!  0       8      9       10       12        16
+//!  ┌───────┬──────┬───────┬────────┬─────────┬─────────────────────────────────────┐
+//!  │ magic │ kind │ zero  │ length │ CRC-32C │ body: fixed fields, optional fields │
+//!  └───────┴──────┴───────┴────────┴─────────┴─────────────────────────────────────┘
+//! ```
+//! This layout and the fixed fields are the same in all versions, so that two builds without a common version can
+//! still report it. Later versions add optional fields (tag u16, length u16, bytes). Unknown tags are skipped.
+
+use std::ops::RangeInclusive;
+
+use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
+use quorate_raft::types::{ClusterId, GroupId, MAX_NUMBER, NodeId, StartId};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::handshake::endpoint::{Identity, Shown};
+use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode};
+use crate::frame::MIN_WIRE_VERSION;
+
+/// The first message of a handshake. The node that opens the connection (the caller) sends its own identity and the id of the node that it wants to reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Hello {
+    /// The oldest version of the wire format that the caller speaks.
+    pub min_version: u16,
+    /// The newest version of the wire format that the connecting node supports.
+    pub max_version: u16,
+    /// The identity of the caller.
+    pub from: Identity,
+    /// Identifies the current run of the calling node, so that the called node can detect an older copy of the caller's data directory.
+    pub start: StartId,
+    /// The node that the caller wants to reach.
+    pub to: NodeId,
+    /// Whether the connection is for latency-sensitive messages or for bulk transfers. If the handshake omits this field, the default is `Lane::Messages`.
+    pub lane: Lane,
+    /// Whether the caller neither votes nor counts, because it has lost data.
+    pub behind: bool,
+    /// Set if the caller belongs to no cluster yet. Then the answer is [`Answer::Probed`] or a refusal.
+    pub probe: Option<Probe>,
+}
+
+/// The purpose of a connection. A node opens one connection of each kind to each peer, so that a large transfer never
+/// delays a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Lane {
+    /// The connection for latency-sensitive messages, such as heartbeats and votes.
+    Messages,
+    /// The connection for large transfers that are not urgent, such as snapshots.
+    Bulk,
+}
+
+/// The called node accepts. The caller may send frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Welcome {
+    /// The version for this connection: the newest one that both sides speak.
+    pub version: u16,
+    /// The id of the node that accepts the connection.
+    pub node: NodeId,
+    /// The incarnation (the id of the data directory) and the `StartId` of the node that accepts the connection.
+    pub shown: Shown,
+}
+
+/// The answer of the called node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// The handshake is accepted. The connecting node can now send frames.
+    Welcome(Welcome),
+    /// The called node refuses the handshake and closes the connection.
+    Refused(Refusal),
+    /// The called node answers a bootstrap probe and closes the connection.
+    Probed(ProbeReply),
+}
+
+impl Hello {
+    /// Encodes the message.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::with_capacity(HELLO_BYTES);
+        body.extend_from_slice(&self.min_version.to_le_bytes());
+        body.extend_from_slice(&self.max_version.to_le_bytes());
+        body.extend_from_slice(&self.from.cluster.0);
+        body.extend_from_slice(&self.from.group.0.to_le_bytes());
+        body.extend_from_slice(&self.from.node.get().to_le_bytes());
+        body.extend_from_slice(&self.to.get().to_le_bytes());
+        body.extend_from_slice(&self.from.incarnation.to_le_bytes());
+        put_start(&mut body, self.start);
+        if self.lane == Lane::Bulk {
+            put_optional(&mut body, TAG_LANE, &[LANE_BULK]);
+        }
+        if self.behind {
+            put_optional(&mut body, TAG_BEHIND, &[]);
+        }
+        if let Some(Probe { token, members, round, confirm }) = self.probe {
+            let fields = [
+                &token.to_le_bytes()[..],
+                &members.to_le_bytes(),
+                &round.to_le_bytes(),
+                &[u8::from(confirm)],
+            ];
+            put_optional(&mut body, TAG_PROBE, &fields.concat());
+        }
+        seal(KIND_HELLO, &body)
+    }
+
+    /// Decodes the message.
+    ///
+    /// # Errors
+    /// [`HandshakeError::Incomplete`] when more bytes are needed; all others are final.
+    pub fn decode(bytes: &[u8]) -> Result<Hello, HandshakeError> {
+        let (kind, body) = open(bytes)?;
+        if kind != KIND_HELLO {
+            return Err(HandshakeError::Malformed {
+                what: "an answer instead of the caller's first message",
+            });
+        }
+        let mut fields = HandshakeFields { rest: body };
+        let hello = Hello {
+            min_version: fields.u16()?,
+            max_version: fields.u16()?,
+            from: Identity {
+                cluster: ClusterId(fields.array()?),
+                group: GroupId(u32::from_le_bytes(fields.array()?)),
+                node: fields.node()?,
+                incarnation: 0,
+            },
+            start: StartId { number: 0, value: 0 },
+            to: fields.node()?,
+            lane: Lane::Messages,
+            behind: false,
+            probe: None,
+        };
+        let incarnation = u128::from_le_bytes(fields.array()?);
+        let start = fields.start()?;
+        let (mut lane, mut behind, mut probe) = (Lane::Messages, false, None);
+        fields.optional(|tag, value| match tag {
+            TAG_LANE if value == [LANE_BULK] => lane = Lane::Bulk,
+            TAG_BEHIND => behind = true,
+            TAG_PROBE => probe = Some(HandshakeFields { rest: value }.probe()),
+            _ => {}
+        })?;
+        let probe = probe.transpose()?;
+        if hello.min_version > hello.max_version {
+            return Err(HandshakeError::Malformed { what: "the oldest version is above the newest" });
+        }
+        Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, behind, probe, ..hello })
+    }
+
+    /// Checks the versions, cluster, group and node ids of a connecting peer. `local` is this node, which supports no
+    /// version above `max_version`. Returns the version for the connection.
+    ///
+    /// # Errors
+    /// The reason why the peer is refused. It is sent to the peer.
+    pub fn judge(&self, local: &Identity, max_version: u16) -> Result<u16, Refusal> {
+        let caller = self.from.node;
+        let node = local.node;
+        let theirs = self.min_version..=self.max_version;
+        let Some(version) = newest_common_version(&theirs, &(MIN_WIRE_VERSION..=max_version)) else {
+            let text = format!(
+                "{node} speaks versions {MIN_WIRE_VERSION} to {max_version} of the wire format, {caller} speaks {} to {}: \
+                 upgrade the older of the two nodes",
+                self.min_version, self.max_version
+            );
+            return Err(Refusal { code: RefusalCode::NoCommonVersion, text, known_start: None });
+        };
+        if self.probe.is_none() && local.cluster != ClusterId::NIL && self.from.cluster != local.cluster {
+            // The refusal does not contain the cluster id, because an attacker could use the id to connect.
+            let text = format!(
+                "{node} belongs to another cluster than {caller}: check the address under which {caller} looks for {}. If it is right, \
+                 one of the two was started with the data directory or the cluster token of another cluster",
+                self.to
+            );
+            return Err(Refusal { code: RefusalCode::WrongCluster, text, known_start: None });
+        }
+        if self.from.group != local.group {
+            let text =
+                format!("{node} serves group {}, {caller} wants group {}", local.group.0, self.from.group.0);
+            return Err(Refusal { code: RefusalCode::WrongGroup, text, known_start: None });
+        }
+        if self.to != node || caller == node {
+            let text = format!(
+                "this is {node}, {caller} looked for {}: correct the address of {} in the configuration of {caller}, or the \
+                 ids if two nodes were given the same",
+                self.to, self.to
+            );
+            return Err(Refusal { code: RefusalCode::WrongNode, text, known_start: None });
+        }
+        Ok(version)
+    }
+}
+
+impl Answer {
+    /// Encodes the answer. The text of a refusal is truncated to `MAX_REFUSAL_TEXT_BYTES`.
+    pub fn encode(&self) -> Vec<u8> {
+        match self {
+            Answer::Welcome(welcome) => {
+                let mut body = Vec::with_capacity(WELCOME_BYTES);
+                body.extend_from_slice(&welcome.version.to_le_bytes());
+                body.extend_from_slice(&welcome.node.get().to_le_bytes());
+                body.extend_from_slice(&welcome.shown.incarnation.to_le_bytes());
+                put_start(&mut body, welcome.shown.start);
+                if welcome.shown.behind {
+                    put_optional(&mut body, TAG_BEHIND, &[]);
+                }
+                seal(KIND_WELCOME, &body)
+            }
+            Answer::Probed(reply) => seal(KIND_PROBED, &encode_reply(reply)),
+            Answer::Refused(refusal) => {
+                let mut end = refusal.text.len().min(MAX_REFUSAL_TEXT_BYTES);
+                while !refusal.text.is_char_boundary(end) {
+                    end -= 1;
+                }
+                let text = &refusal.text[..end];
+                let length = u16::try_from(text.len()).expect("MAX_REFUSAL_TEXT_BYTES fits 16 bits");
+                let mut body = Vec::with_capacity(3 + text.len());
+                body.push(refusal.code.number());
+                body.extend_from_slice(&length.to_le_bytes());
+                body.extend_from_slice(text.as_bytes());
+                if let Some(known) = refusal.known_start {
+                    body.extend_from_slice(&TAG_KNOWN_START.to_le_bytes());
+                    body.extend_from_slice(&16u16.to_le_bytes());
+                    put_start(&mut body, known);
+                }
+                seal(KIND_REFUSED, &body)
+            }
+        }
+    }
+
+    /// Decodes the message.
+    ///
+    /// # Errors
+    /// [`HandshakeError::Incomplete`] when more bytes are needed; all others are final.
+    pub fn decode(bytes: &[u8]) -> Result<Answer, HandshakeError> {
+        let (kind, body) = open(bytes)?;
+        let mut fields = HandshakeFields { rest: body };
+        let mut answer = match kind {
+            KIND_WELCOME => Answer::Welcome(Welcome {
+                version: fields.u16()?,
+                node: fields.node()?,
+                shown: Shown {
+                    incarnation: u128::from_le_bytes(fields.array()?),
+                    start: fields.start()?,
+                    behind: false,
+                },
+            }),
+            KIND_PROBED => Answer::Probed(fields.reply()?),
+            KIND_REFUSED => {
+                let [number] = fields.array()?;
+                let length = usize::from(fields.u16()?);
+                let text = String::from_utf8_lossy(fields.take(length)?).into_owned();
+                Answer::Refused(Refusal { code: RefusalCode::of_number(number), text, known_start: None })
+            }
+            _ => {
+                return Err(HandshakeError::Malformed {
+                    what: "a caller's first message instead of an answer",
+                });
+            }
+        };
+        fields.optional(|tag, value| match (&mut answer, tag) {
+            (Answer::Refused(refusal), TAG_KNOWN_START) => {
+                refusal.known_start = HandshakeFields { rest: value }.start().ok()
+            }
+            (Answer::Welcome(welcome), TAG_BEHIND) => welcome.shown.behind = true,
+            _ => {}
+        })?;
+        Ok(answer)
+    }
+}
+
+impl RefusalCode {
+    fn number(self) -> u8 {
+        match self {
+            RefusalCode::NoCommonVersion => 1,
+            RefusalCode::WrongCluster => 2,
+            RefusalCode::WrongGroup => 3,
+            RefusalCode::WrongNode => 4,
+            RefusalCode::UnknownNode => 5,
+            RefusalCode::OtherIncarnation => 6,
+            RefusalCode::Unanswered => 7,
+            RefusalCode::OlderStart => 8,
+            RefusalCode::WrongCertificate => 9,
+            RefusalCode::NoCluster => 10,
+            RefusalCode::Other(number) => number,
+        }
+    }
+
+    fn of_number(number: u8) -> RefusalCode {
+        match number {
+            1 => RefusalCode::NoCommonVersion,
+            2 => RefusalCode::WrongCluster,
+            3 => RefusalCode::WrongGroup,
+            4 => RefusalCode::WrongNode,
+            5 => RefusalCode::UnknownNode,
+            6 => RefusalCode::OtherIncarnation,
+            7 => RefusalCode::Unanswered,
+            8 => RefusalCode::OlderStart,
+            9 => RefusalCode::WrongCertificate,
+            10 => RefusalCode::NoCluster,
+            other => RefusalCode::Other(other),
+        }
+    }
+}
+
+/// Reads one handshake message. `decode` is called each time that bytes arrive. The buffer has a fixed size, so a
+/// caller cannot make this node allocate memory before its handshake.
+pub(crate) async fn read_message<T>(
+    stream: &mut (impl AsyncRead + Unpin),
+    decode: fn(&[u8]) -> Result<T, HandshakeError>,
+) -> Result<T, LinkError> {
+    const DOING: &str = "reading the handshake";
+    let mut buffer = [0u8; HEADER_BYTES + MAX_BODY_BYTES];
+    let mut filled = 0;
+    loop {
+        match decode(&buffer[..filled]) {
+            Ok(message) => return Ok(message),
+            Err(HandshakeError::Incomplete) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let count = stream
+            .read(&mut buffer[filled..])
+            .await
+            .map_err(|source| LinkError::Io { doing: DOING, source })?;
+        if count == 0 {
+            return Err(LinkError::Closed { doing: DOING });
+        }
+        filled += count;
+    }
+}
+
+/// The newest version of the wire format that is in both `one` and `other`.
+fn newest_common_version(one: &RangeInclusive<u16>, other: &RangeInclusive<u16>) -> Option<u16> {
+    let newest = *one.end().min(other.end());
+    (one.contains(&newest) && other.contains(&newest)).then_some(newest)
+}
+
+/// Encodes a message: header, then body.
+fn seal(kind: u8, body: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(body.len()).expect("handshake bodies are built here and are short");
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
+    bytes.extend_from_slice(MAGIC);
+    bytes.push(kind);
+    bytes.push(0);
+    bytes.extend_from_slice(&length.to_le_bytes());
+    let sum = crc32c::crc32c_append(crc32c::crc32c(&bytes), body);
+    bytes.extend_from_slice(&sum.to_le_bytes());
+    bytes.extend_from_slice(body);
+    bytes
+}
+
+/// Validates a handshake message, and returns its kind and body. Wrong magic bytes cause an error even before the header is complete.
+fn open(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
+    let common = bytes.len().min(MAGIC.len());
+    if bytes[..common] != MAGIC[..common] {
+        // Detect HTTP by the first four bytes of an HTTP/1 request, an HTTP/1 response or the HTTP/2 preface.
+        let words: [&[u8]; 10] =
+            [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"PATC", b"OPTI", b"CONN", b"PRI ", b"HTTP"];
+        if bytes.len() < 4 && words.iter().any(|word| word.starts_with(bytes)) {
+            return Err(HandshakeError::Incomplete);
+        }
+        let http = words.iter().any(|word| bytes.starts_with(word));
+        return Err(match bytes {
+            _ if http => HandshakeError::Http,
+            // A TLS record begins with its type (alert or handshake) and the major version 3.
+            [0x15 | 0x16, 3, ..] => HandshakeError::Tls,
+            [0x15 | 0x16] => HandshakeError::Incomplete,
+            _ => HandshakeError::WrongMagic,
+        });
+    }
+    let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {
+        return Err(HandshakeError::Incomplete);
+    };
+    let length = usize::from(u16::from_le_bytes([head[10], head[11]]));
+    if length > MAX_BODY_BYTES {
+        return Err(HandshakeError::TooLarge { len_bytes: length, max_bytes: MAX_BODY_BYTES });
+    }
+    let body = &bytes[HEADER_BYTES..];
+    if body.len() < length {
+        return Err(HandshakeError::Incomplete);
+    }
+    if body.len() > length {
+        return Err(HandshakeError::Malformed { what: "unexpected bytes before the handshake was answered" });
+    }
+    let found = u32::from_le_bytes([head[12], head[13], head[14], head[15]]);
+    if found != crc32c::crc32c_append(crc32c::crc32c(&head[..12]), body) {
+        return Err(HandshakeError::Corrupt);
+    }
+    Ok((head[8], body))
+}
+
+/// Decodes the fields of a body one after the other.
+struct HandshakeFields<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> HandshakeFields<'a> {
+    fn take(&mut self, length: usize) -> Result<&'a [u8], HandshakeError> {
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(HandshakeError::Malformed { what: "a field is cut short" })?;
+        self.rest = rest;
+        Ok(taken)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], HandshakeError> {
+        let taken = self.take(N)?;
+        Ok(taken.try_into().expect("take gives as many bytes as asked for"))
+    }
+
+    fn u16(&mut self) -> Result<u16, HandshakeError> {
+        Ok(u16::from_le_bytes(self.array()?))
+    }
+
+    fn node(&mut self) -> Result<NodeId, HandshakeError> {
+        NodeId::checked(u64::from_le_bytes(self.array()?))
+            .ok_or(HandshakeError::Malformed { what: "a node id is out of range" })
+    }
+
+    fn start(&mut self) -> Result<StartId, HandshakeError> {
+        let [number, value] = [self.array()?, self.array()?].map(u64::from_le_bytes);
+        let start = StartId { number, value };
+        let is_sound = number <= MAX_NUMBER;
+        is_sound
+            .then_some(start)
+            .ok_or(HandshakeError::Malformed { what: "the number of a start is too large" })
+    }
+
+    fn u64(&mut self) -> Result<u64, HandshakeError> {
+        Ok(u64::from_le_bytes(self.array()?))
+    }
+
+    fn probe(&mut self) -> Result<Probe, HandshakeError> {
+        let token = u128::from_le_bytes(self.array()?);
+        Ok(Probe { token, members: self.u64()?, round: self.u64()?, confirm: self.array()? != [0] })
+    }
+
+    fn reply(&mut self) -> Result<ProbeReply, HandshakeError> {
+        match self.array()? {
+            [0] => Ok(ProbeReply::Empty { incarnation: self.u64()? }),
+            [1] => {
+                let mut record = ClusterRecord::joined(ClusterId(self.array()?));
+                for _ in 0..self.u16()? {
+                    record.founders.insert(self.node()?, self.u64()?);
+                }
+                Ok(ProbeReply::Member(record))
+            }
+            [2] => Ok(ProbeReply::Busy),
+            [3] => Ok(ProbeReply::Mismatch),
+            _ => Err(HandshakeError::Malformed { what: "unknown reply to a bootstrap probe" }),
+        }
+    }
+
+    /// Passes each optional field to `take`.
+    fn optional(&mut self, mut take: impl FnMut(u16, &[u8])) -> Result<(), HandshakeError> {
+        while !self.rest.is_empty() {
+            let tag = self.u16()?;
+            let length = usize::from(self.u16()?);
+            take(tag, self.take(length)?);
+        }
+        Ok(())
+    }
+}
+
+fn encode_reply(reply: &ProbeReply) -> Vec<u8> {
+    match reply {
+        ProbeReply::Empty { incarnation } => [&[0][..], &incarnation.to_le_bytes()].concat(),
+        ProbeReply::Member(ClusterRecord { id, founders }) => {
+            let len = u16::try_from(founders.len()).expect("a cluster has few initial members");
+            let mut body = [&[1][..], &id.0, &len.to_le_bytes()].concat();
+            for (node, incarnation) in founders {
+                body.extend_from_slice(&node.get().to_le_bytes());
+                body.extend_from_slice(&incarnation.to_le_bytes());
+            }
+            body
+        }
+        ProbeReply::Busy => vec![2],
+        ProbeReply::Mismatch => vec![3],
+    }
+}
+
+fn put_optional(body: &mut Vec<u8>, tag: u16, value: &[u8]) {
+    body.extend_from_slice(&tag.to_le_bytes());
+    body.extend_from_slice(&u16::try_from(value.len()).expect("optional fields are short").to_le_bytes());
+    body.extend_from_slice(value);
+}
+
+fn put_start(body: &mut Vec<u8>, start: StartId) {
+    body.extend_from_slice(&start.number.to_le_bytes());
+    body.extend_from_slice(&start.value.to_le_bytes());
+}
+
+/// The tag of the optional field that carries `Refusal::known_start`.
+const TAG_KNOWN_START: u16 = 1;
+/// The optional field with the purpose of a connection, one byte.
+const TAG_LANE: u16 = 1;
+const LANE_BULK: u8 = 1;
+/// The empty optional field of a node that is behind.
+const TAG_BEHIND: u16 = 2;
+/// The optional field with a bootstrap probe.
+const TAG_PROBE: u16 = 3;
+const MAGIC: &[u8; 8] = b"QUORPEER";
+const HEADER_BYTES: usize = 16;
+const MAX_BODY_BYTES: usize = 1024;
+const MAX_REFUSAL_TEXT_BYTES: usize = 900;
+const HELLO_BYTES: usize = 72;
+const WELCOME_BYTES: usize = 42;
+const KIND_HELLO: u8 = 1;
+const KIND_WELCOME: u8 = 2;
+const KIND_REFUSED: u8 = 3;
+const KIND_PROBED: u8 = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::newest_common_version;
+
+    /// Compares `newest_common_version` with a brute-force search, for all pairs of version ranges within 0 to 3.
+    #[test]
+    fn the_newest_version_of_both_is_spoken() {
+        let ranges = || (0..4u16).flat_map(|min| (min..4).map(move |max| min..=max));
+        for (one, other) in ranges().flat_map(|one| ranges().map(move |other| (one.clone(), other))) {
+            let newest = (0..4).rev().find(|version| one.contains(version) && other.contains(version));
+            assert_eq!(newest_common_version(&one, &other), newest, "{one:?} and {other:?}");
+        }
+    }
+}

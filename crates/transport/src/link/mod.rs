@@ -1,0 +1,627 @@
+//! Outbound connections. A [`Link`] keeps one lane to one peer connected, on a task of its own.
+//!
+//! While disconnected, a link drops frames instead of queueing them: they would be stale after the
+//! reconnect, and Raft retransmits what matters.
+//!
+//! - `backoff`: the delay between connection attempts.
+//! - `crash_detector`: infers from refused connections that the peer's process has died.
+
+mod backoff;
+mod crash_detector;
+
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use quorate_raft::bootstrap::ProbeReply;
+use quorate_raft::types::{ClusterId, NodeId, StartId};
+use quorate_tls::{Shown as Certificate, Stream};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::link::backoff::ReconnectPauses;
+use crate::handshake::endpoint::{Endpoint, Opener, certificate_ends, check_certificate, check_peer};
+use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode, SendError};
+use crate::frame::{Frame, MIN_WIRE_VERSION};
+use crate::handshake::message::{Answer, Hello, Lane, Welcome, read_message};
+use crate::link::crash_detector::Refusals;
+use crate::socket;
+use crate::task::{self, Task};
+
+/// Reports that the connection to a peer was established, refused or lost.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LinkEvent {
+    /// The link is connected. Frames can be sent.
+    Up {
+        /// The peer to which the link is connected.
+        peer: NodeId,
+        /// The incarnation of the peer, accepted by `check_peer`.
+        incarnation: u128,
+        /// The start number that this node sent in the handshake and that the peer accepted.
+        start: u64,
+    },
+    /// The peer has refused the connection, because it has seen a more recent start of this node. This node's data directory may be an older copy.
+    OlderStart {
+        /// The peer that refused the connection.
+        peer: NodeId,
+        /// The most recent `StartId` that the peer claims to have seen from this node.
+        known: StartId,
+    },
+    /// The link has lost its connection. Frames that were queued or on their way may be lost.
+    Down {
+        /// The peer to which the connection was lost.
+        peer: NodeId,
+        /// Why the connection was lost, as text.
+        reason: String,
+    },
+    /// The link has lost its connection, and the peer's address refuses new ones, or accepts and closes them as a proxy does. The peer's process
+    /// has probably died. Repeated for the first few attempts, because frames that the peer sent before its death may arrive after this event.
+    Unreachable {
+        /// The peer that refuses connections.
+        peer: NodeId,
+    },
+}
+
+/// The state of a link, for metrics and status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkStatus {
+    /// The peer to which the link connects.
+    pub peer: NodeId,
+    /// The address of the peer.
+    pub address: String,
+    /// Whether frames can be sent now.
+    pub connected: bool,
+    /// Why the last connection failed or ended, as text; `None` if the link is connected or has not failed yet.
+    pub last_error: Option<String>,
+    /// The peer refused the last connection because this node is not a member of the cluster.
+    pub unknown_to_peer: bool,
+    /// The last connection reached the peer, but one side rejected the other's identity or certificate.
+    pub rejected: bool,
+    /// Frames written to the socket since the start.
+    pub frames_sent: u64,
+    /// Bytes written to the socket since the start, frame headers included.
+    pub bytes_sent: u64,
+    /// Frames that were refused or dropped.
+    pub frames_dropped: u64,
+    /// Connections that failed or were lost, since the start.
+    pub failures: u64,
+    /// Frames in the queue.
+    pub queue_len: usize,
+    /// The bytes of the frames that are queued or being written.
+    pub queue_bytes: usize,
+}
+
+/// A link to one peer.
+#[derive(Debug)]
+pub struct Link {
+    shared: Arc<LinkState>,
+    queue: mpsc::Sender<Frame>,
+}
+
+impl Link {
+    /// Starts the task of the link on `tasks`. It connects to `address` (`host:port`, resolved at each attempt), and
+    /// connects again after each loss, until `stop` is cancelled or the handle is dropped. `wrap` turns each event
+    /// into a message for `inbox`. The task waits while the inbox is full.
+    #[expect(clippy::too_many_arguments, reason = "what a link needs of its node, each once")]
+    pub fn start<M: Send + 'static>(
+        endpoint: Arc<Endpoint>,
+        peer: NodeId,
+        lane: Lane,
+        address: String,
+        inbox: mpsc::Sender<M>,
+        wrap: impl Fn(LinkEvent) -> M + Send + Sync + 'static,
+        tasks: &TaskTracker,
+        stop: CancellationToken,
+    ) -> Link {
+        let config = &endpoint.config;
+        let (queue, waiting) = mpsc::channel(config.max_peer_queue_len);
+        let shared = Arc::new(LinkState {
+            peer,
+            lane,
+            address,
+            max_body_bytes: config.max_frame_body_bytes,
+            max_queue_bytes: config.max_peer_queue_bytes,
+            connected: AtomicBool::new(false),
+            queue_bytes: AtomicUsize::new(0),
+            frames_sent: AtomicU64::new(0),
+            bytes_sent: AtomicU64::new(0),
+            frames_dropped: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            last_error: Mutex::new(None),
+            unknown_to_peer: AtomicBool::new(false),
+            reconnect: Notify::new(),
+            rejected: AtomicBool::new(false),
+        });
+        // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
+        let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
+        let backoff = ReconnectPauses::new(config.backoff_first_ms, config.max_backoff_ms, seed);
+        let node = endpoint.identity.node;
+        let worker =
+            Worker { endpoint, shared: shared.clone(), waiting, stop, backoff, out: BytesMut::new() };
+        task::spawn(tasks, Task::Link { node, peer }, worker.run(inbox, wrap));
+        Link { shared, queue }
+    }
+
+    /// Queues a frame. After an error the frame is dropped. If the link loses its connection before the frame is
+    /// written, it is dropped too, and [`LinkEvent::Down`] reports the loss.
+    ///
+    /// # Errors
+    /// The link is down, its queue is full, or the frame is too large.
+    pub fn try_send(&self, frame: Frame) -> Result<(), SendError> {
+        let result = self.enqueue(frame);
+        if result.is_err() {
+            self.shared.frames_dropped.fetch_add(1, Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// Ends the current or the next pause between two connection attempts. Call it when the peer is known to be running again.
+    pub fn reconnect_now(&self) {
+        self.shared.reconnect.notify_one();
+    }
+
+    /// The state of the link.
+    pub fn status(&self) -> LinkStatus {
+        let shared = &self.shared;
+        LinkStatus {
+            peer: shared.peer,
+            address: shared.address.clone(),
+            connected: shared.connected.load(Ordering::Relaxed),
+            last_error: shared.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            unknown_to_peer: shared.unknown_to_peer.load(Ordering::Relaxed),
+            rejected: shared.rejected.load(Ordering::Relaxed),
+            frames_sent: shared.frames_sent.load(Ordering::Relaxed),
+            bytes_sent: shared.bytes_sent.load(Ordering::Relaxed),
+            frames_dropped: shared.frames_dropped.load(Ordering::Relaxed),
+            failures: shared.failures.load(Ordering::Relaxed),
+            queue_len: self.queue.max_capacity() - self.queue.capacity(),
+            queue_bytes: shared.queue_bytes.load(Ordering::Relaxed),
+        }
+    }
+
+    fn enqueue(&self, frame: Frame) -> Result<(), SendError> {
+        let shared = &self.shared;
+        if frame.body.len() > shared.max_body_bytes {
+            return Err(SendError::TooLarge);
+        }
+        if !shared.connected.load(Ordering::Acquire) {
+            return Err(SendError::Down);
+        }
+        let bytes = frame.wire_len_bytes();
+        let before = shared.queue_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if before + bytes > shared.max_queue_bytes {
+            shared.queue_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            return Err(SendError::Full);
+        }
+        self.queue.try_send(frame).map_err(|error| {
+            shared.queue_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            match error {
+                mpsc::error::TrySendError::Full(_) => SendError::Full,
+                mpsc::error::TrySendError::Closed(_) => SendError::Down,
+            }
+        })
+    }
+}
+
+/// The state that the handle and the task of a link share.
+#[derive(Debug)]
+struct LinkState {
+    peer: NodeId,
+    lane: Lane,
+    address: String,
+    max_body_bytes: usize,
+    max_queue_bytes: usize,
+    connected: AtomicBool,
+    /// The bytes of the frames that are queued or being written.
+    queue_bytes: AtomicUsize,
+    frames_sent: AtomicU64,
+    bytes_sent: AtomicU64,
+    frames_dropped: AtomicU64,
+    failures: AtomicU64,
+    last_error: Mutex<Option<String>>,
+    /// Whether the peer refused the last connection because it does not know this node as a member.
+    unknown_to_peer: AtomicBool,
+    /// Ends the pause before the next connection attempt.
+    reconnect: Notify,
+    rejected: AtomicBool,
+}
+
+/// The background task of one outgoing connection. It connects to the peer, sends the queued frames, and reconnects when the connection is lost.
+struct Worker {
+    endpoint: Arc<Endpoint>,
+    shared: Arc<LinkState>,
+    waiting: mpsc::Receiver<Frame>,
+    stop: CancellationToken,
+    backoff: ReconnectPauses,
+    /// Encoded frames for the next write.
+    out: BytesMut,
+}
+
+impl Worker {
+    async fn run<M>(mut self, inbox: mpsc::Sender<M>, wrap: impl Fn(LinkEvent) -> M) {
+        let stop = self.stop.clone();
+        let mut refusals = Refusals::default();
+        let work = async {
+            while !self.waiting.is_closed() {
+                match self.connect().await {
+                    Ok((stream, certificate, up)) => {
+                        let since = Instant::now();
+                        self.serve(stream, certificate, up, &inbox, &wrap).await;
+                        self.backoff.on_connection_lost(since.elapsed());
+                        refusals.on_connection_lost();
+                    }
+                    Err(error) => {
+                        self.note_failure(&error);
+                        if refusals.on_failed_attempt(&error) {
+                            let _ = inbox.send(wrap(LinkEvent::Unreachable { peer: self.shared.peer })).await;
+                        }
+                        if let LinkError::Bootstrapping(_)
+                        | LinkError::Refused(Refusal { code: RefusalCode::NoCluster, .. }) = error
+                        {
+                            // The peer is up, and the bootstrap takes several round trips.
+                            tokio::time::sleep(BOOTSTRAP_PAUSE).await;
+                            continue;
+                        }
+                        // The peer refused the handshake because this node seemed to run on outdated data. `known` is the newest `StartId` that the
+                        // peer has seen from this node.
+                        //
+                        // Ignore the refusal unless that start is really newer than the current one. A suspended peer may answer an old
+                        // handshake late, and a hostile one may echo the start that it was just shown.
+                        if let LinkError::Refused(Refusal { known_start: Some(known), .. }) = error
+                            && !(self.endpoint.start)().follows(known)
+                        {
+                            let peer = self.shared.peer;
+                            let _ = inbox.send(wrap(LinkEvent::OlderStart { peer, known })).await;
+                        }
+                    }
+                }
+                self.pause().await;
+            }
+        };
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = work => {}
+        }
+        self.shared.connected.store(false, Ordering::Release);
+        self.discard_queue();
+    }
+
+    /// Waits before the next connection attempt.
+    async fn pause(&mut self) {
+        let wait = self.backoff.next_wait();
+        // Part of the pause is always kept, or two nodes that drop each other's connections would wake each other without end.
+        let kept = wait.min(MIN_PAUSE);
+        if !kept.is_zero() {
+            tokio::time::sleep(kept).await;
+        }
+        if wait > kept {
+            let _ = timeout(wait.saturating_sub(kept), self.shared.reconnect.notified()).await;
+        }
+    }
+
+    /// Serves a new connection until it is lost.
+    async fn serve<M>(
+        &mut self,
+        stream: Stream,
+        certificate: Option<Certificate>,
+        up: LinkEvent,
+        inbox: &mpsc::Sender<M>,
+        wrap: &impl Fn(LinkEvent) -> M,
+    ) {
+        let peer = self.shared.peer;
+        *self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.shared.unknown_to_peer.store(false, Ordering::Relaxed);
+        self.shared.rejected.store(false, Ordering::Relaxed);
+        // `connected` is set before the event is sent, so that the receiver of the event can send at once.
+        self.shared.connected.store(true, Ordering::Release);
+        tracing::info!("connected");
+        // If the inbox is closed, the node is stopping, and `stop` ends this task.
+        let _ = inbox.send(wrap(up)).await;
+        let ends = certificate_ends(self.endpoint.tls.clone(), certificate);
+        let error = tokio::select! {
+            error = self.pump(stream) => error,
+            error = ends => error,
+        };
+        self.shared.connected.store(false, Ordering::Release);
+        self.discard_queue();
+        if !matches!(error, LinkError::Stopping) {
+            self.note_failure(&error);
+        }
+        let _ = inbox.send(wrap(LinkEvent::Down { peer, reason: error.to_string() })).await;
+    }
+
+    /// One attempt: resolve the address, connect, shake hands.
+    async fn connect(&self) -> Result<(Stream, Option<Certificate>, LinkEvent), LinkError> {
+        let config = &self.endpoint.config;
+        if self.shared.lane == Lane::Bulk && self.endpoint.bootstrap.cluster().is_none() {
+            return Err(LinkError::Bootstrapping(NO_CLUSTER));
+        }
+        let stream = self.open().await?;
+        socket::prepare(&stream, config)
+            .map_err(|source| LinkError::Io { doing: "setting up the socket", source })?;
+        let start = (self.endpoint.start)();
+        let greeting = async {
+            let (mut stream, certificate) = self.encrypt(stream).await?;
+            let welcome = self.shake_hands(&mut stream, start).await?;
+            let incarnation = welcome.shown.incarnation;
+            let up = LinkEvent::Up { peer: self.shared.peer, incarnation, start: start.number };
+            Ok((stream, certificate, up))
+        };
+        timeout(config.handshake_timeout(), greeting).await.map_err(|_| LinkError::Timeout {
+            doing: "waiting for the handshake",
+            after_ms: config.handshake_timeout_ms,
+        })?
+    }
+
+    /// Encrypts the connection if this node has certificates, and checks that the right node answers.
+    async fn encrypt(&self, stream: TcpStream) -> Result<(Stream, Option<Certificate>), LinkError> {
+        let Some(tls) = &self.endpoint.tls else { return Ok((Stream::Plain(stream), None)) };
+        let connected = tls.connect_node(stream).await;
+        let (stream, shown) =
+            connected.map_err(|source| LinkError::Io { doing: "encrypting the connection", source })?;
+        check_certificate(Some(&shown), self.shared.peer).map_err(LinkError::Refused)?;
+        Ok((stream, Some(shown)))
+    }
+
+    /// Resolves the address and tries the results one after the other: a name may have several addresses, and some
+    /// may be unreachable.
+    async fn open(&self) -> Result<TcpStream, LinkError> {
+        const DOING: &str = "connecting";
+        const LOOKING: &str = "looking the address up";
+        let config = &self.endpoint.config;
+        let after_ms = config.connect_timeout_ms;
+        // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name server.
+        let addresses = lookup_host(self.shared.address.as_str())
+            .await
+            .map_err(|source| LinkError::Io { doing: LOOKING, source })?;
+        let mut last = LinkError::Io { doing: LOOKING, source: io::ErrorKind::NotFound.into() };
+        for address in addresses.take(MAX_ADDRESSES) {
+            match timeout(config.connect_timeout(), TcpStream::connect(address)).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(source)) => last = LinkError::Io { doing: DOING, source },
+                Err(_) => last = LinkError::Timeout { doing: DOING, after_ms },
+            }
+        }
+        Err(last)
+    }
+
+    async fn shake_hands(&self, stream: &mut Stream, start: StartId) -> Result<Welcome, LinkError> {
+        let peer = self.shared.peer;
+        // In this order, a node that learns its cluster in between sends neither a cluster nor a probe, and simply tries again.
+        let from = self.endpoint.identity_for(peer);
+        let probe = self.endpoint.bootstrap.with(|state| state.probe());
+        if from.cluster == ClusterId::NIL && probe.is_none() {
+            return Err(LinkError::Bootstrapping(NO_CLUSTER));
+        }
+        let hello = Hello {
+            min_version: MIN_WIRE_VERSION,
+            max_version: self.endpoint.config.max_wire_version,
+            from,
+            start,
+            to: peer,
+            lane: self.shared.lane,
+            behind: (self.endpoint.is_behind)(),
+            probe,
+        };
+        stream
+            .write_all(&hello.encode())
+            .await
+            .map_err(|source| LinkError::Io { doing: "sending the handshake", source })?;
+        stream.flush().await.map_err(|source| LinkError::Io { doing: "sending the handshake", source })?;
+        let answer = read_message(stream, Answer::decode).await.map_err(|error| {
+            let http = matches!(error, LinkError::Handshake(HandshakeError::Http));
+            if http { LinkError::ApiPort } else { error }
+        })?;
+        let welcome = match (answer, probe) {
+            (Answer::Welcome(welcome), None) => welcome,
+            (Answer::Refused(refusal), _) => return Err(LinkError::Refused(refusal)),
+            (Answer::Probed(reply), Some(probe)) => {
+                let what = match reply {
+                    ProbeReply::Mismatch => {
+                        "the peer has another cluster token or other initial members: give all nodes the same"
+                    }
+                    ProbeReply::Empty { .. } | ProbeReply::Member(_) | ProbeReply::Busy => NO_CLUSTER,
+                };
+                self.endpoint.bootstrap.with(|state| state.on_reply(peer, &probe, reply));
+                return Err(LinkError::Bootstrapping(what));
+            }
+            (Answer::Welcome(_), Some(_)) | (Answer::Probed(_), None) => {
+                return Err(HandshakeError::Malformed { what: "the answer does not fit the request" }.into());
+            }
+        };
+        if !(hello.min_version..=hello.max_version).contains(&welcome.version) {
+            return Err(HandshakeError::Malformed {
+                what: "the answer names a version that was not offered",
+            }
+            .into());
+        }
+        if welcome.node != peer {
+            let text =
+                format!("expected {peer}, but {} answered: correct the address of {peer}", welcome.node);
+            return Err(LinkError::Refused(Refusal {
+                code: RefusalCode::WrongNode,
+                text,
+                known_start: None,
+            }));
+        }
+        let refused = |(refusal, detail)| LinkError::RefusedHere { refusal, detail };
+        check_peer(&self.endpoint, peer, welcome.shown, Opener::ThisNode).await.map_err(refused)?;
+        Ok(welcome)
+    }
+
+    /// Writes queued frames until the connection fails.
+    async fn pump(&mut self, stream: Stream) -> LinkError {
+        let (mut read, mut write) = tokio::io::split(stream);
+        let mut frames = Vec::new();
+        loop {
+            tokio::select! {
+                _count = self.waiting.recv_many(&mut frames, MAX_FRAMES_PER_WAKE_UP) => {
+                    if frames.is_empty() {
+                        // The `Link` was dropped, so no more frames will be queued.
+                        return LinkError::Stopping;
+                    }
+                    let taken_bytes: usize = frames.iter().map(Frame::wire_len_bytes).sum();
+                    let result = self.write_frames(&frames, &mut write).await;
+                    self.shared.queue_bytes.fetch_sub(taken_bytes, Ordering::Relaxed);
+                    let counter = if result.is_ok() { &self.shared.frames_sent } else { &self.shared.frames_dropped };
+                    counter.fetch_add(frames.len() as u64, Ordering::Relaxed);
+                    frames.clear();
+                    if let Err(error) = result {
+                        return error;
+                    }
+                }
+                error = watch(&mut read) => return error,
+            }
+        }
+    }
+
+    /// Writes the frames to the socket. Small frames are copied into one buffer, so that they share a write. A large body is not copied.
+    async fn write_frames(
+        &mut self,
+        frames: &[Frame],
+        write: &mut WriteHalf<Stream>,
+    ) -> Result<(), LinkError> {
+        self.out.clear();
+        for frame in frames {
+            frame.encode_header(&mut self.out);
+            if self.out.len() + frame.body.len() < self.endpoint.config.max_write_batch_bytes {
+                self.out.extend_from_slice(&frame.body);
+            } else {
+                self.write_out(&frame.body, write).await?;
+            }
+        }
+        self.write_out(&[], write).await
+    }
+
+    /// Writes the buffer, followed by `body`, and empties the buffer.
+    async fn write_out(&mut self, body: &[u8], write: &mut WriteHalf<Stream>) -> Result<(), LinkError> {
+        write_all(write, Buf::chain(&self.out[..], body), self.endpoint.config.write_timeout_ms).await?;
+        self.shared.bytes_sent.fetch_add((self.out.len() + body.len()) as u64, Ordering::Relaxed);
+        self.out.clear();
+        Ok(())
+    }
+
+    /// Drops the queued frames, because they belong to a lost connection.
+    fn discard_queue(&mut self) {
+        while let Ok(frame) = self.waiting.try_recv() {
+            self.shared.queue_bytes.fetch_sub(frame.wire_len_bytes(), Ordering::Relaxed);
+            self.shared.frames_dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a failure and logs it once for each new reason, so that a peer that is down for a day causes one line.
+    fn note_failure(&self, error: &LinkError) {
+        self.shared.failures.fetch_add(1, Ordering::Relaxed);
+        let unknown =
+            matches!(error, LinkError::Refused(refusal) if refusal.code == RefusalCode::UnknownNode);
+        self.shared.unknown_to_peer.store(unknown, Ordering::Relaxed);
+        self.shared.rejected.store(error.is_rejection(), Ordering::Relaxed);
+        let reason = error.to_string();
+        let mut last = self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_early = matches!(
+            error,
+            LinkError::Bootstrapping(NO_CLUSTER)
+                | LinkError::Refused(Refusal { code: RefusalCode::NoCluster, .. })
+        );
+        // The bulk link logs failures only at debug level: the message link to the same peer fails too, and logs the warning.
+        if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk || is_early {
+            tracing::debug!(address = %self.shared.address, %reason, "not connected");
+        } else {
+            tracing::warn!(address = %self.shared.address, %reason, "not connected, trying again");
+        }
+        *last = Some(reason);
+    }
+}
+
+/// Waits for the end of the connection. The peer never sends on it, so any received byte is an error.
+async fn watch(read: &mut ReadHalf<Stream>) -> LinkError {
+    const DOING: &str = "it was open";
+    let mut byte = [0u8; 1];
+    match read.read(&mut byte).await {
+        Ok(0) => LinkError::Closed { doing: DOING },
+        // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => LinkError::Closed { doing: DOING },
+        Ok(_) => HandshakeError::Malformed {
+            what: "unexpected bytes after the handshake answer on a send-only connection",
+        }
+        .into(),
+        Err(source) => LinkError::Io { doing: "reading", source },
+    }
+}
+
+/// Writes all bytes. The timeout applies to each partial write, not to the total, because a large frame takes long over
+/// a slow network. With a total timeout, each retry of such a frame would fail again.
+async fn write_all(
+    write: &mut (impl AsyncWrite + Unpin),
+    mut bytes: impl Buf,
+    write_timeout_ms: u64,
+) -> Result<(), LinkError> {
+    const DOING: &str = "writing";
+    while bytes.has_remaining() {
+        let written = timeout(Duration::from_millis(write_timeout_ms), write.write_buf(&mut bytes)).await;
+        let written = written.map_err(|_| LinkError::Timeout { doing: DOING, after_ms: write_timeout_ms })?;
+        match written {
+            Ok(0) => return Err(LinkError::Closed { doing: DOING }),
+            Ok(_) => {}
+            Err(source) => return Err(LinkError::Io { doing: DOING, source }),
+        }
+    }
+    // TLS may still buffer the last bytes, so flush them.
+    match timeout(Duration::from_millis(write_timeout_ms), write.flush()).await {
+        Ok(flushed) => flushed.map_err(|source| LinkError::Io { doing: DOING, source }),
+        Err(_) => Err(LinkError::Timeout { doing: DOING, after_ms: write_timeout_ms }),
+    }
+}
+
+/// The part of a pause between connection attempts that [`Link::reconnect_now`] does not cut.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+
+/// The state of a link whose peer is up while the bootstrap is not complete.
+const NO_CLUSTER: &str = "the peer is up; waiting for the bootstrap of the cluster";
+
+/// The pause between two bootstrap probes.
+const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(50);
+
+/// The maximum number of IP addresses to try when connecting to a peer's host name.
+const MAX_ADDRESSES: usize = 8;
+
+/// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of the queue.
+const MAX_FRAMES_PER_WAKE_UP: usize = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Buf;
+    use tokio::io::AsyncReadExt;
+
+    use super::write_all;
+    use crate::error::LinkError;
+
+    /// Regression test: the time limit covered the whole frame. Over a slow network the connection was closed in the
+    /// middle of each large frame, and the frame never arrived.
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_peer_gets_a_large_frame_and_a_peer_that_reads_nothing_is_given_up() {
+        let (mut near, mut far) = tokio::io::duplex(64);
+        let slow_reader = tokio::spawn(async move {
+            let mut got = vec![0; 6_400];
+            for part in got.chunks_mut(64) {
+                tokio::time::sleep(Duration::from_millis(900)).await;
+                far.read_exact(part).await.expect("the writer goes on");
+            }
+            assert_eq!(got, [&[1; 100][..], &[7; 6_300]].concat());
+            far
+        });
+        let written = write_all(&mut near, Buf::chain(&[1; 100][..], &[7; 6_300][..]), 1_000).await;
+        assert!(written.is_ok(), "{written:?}");
+        let _far = slow_reader.await.expect("it has read all");
+        let written = write_all(&mut near, &[7; 6_400][..], 1_000).await;
+        assert!(matches!(written, Err(LinkError::Timeout { after_ms: 1_000, .. })), "{written:?}");
+    }
+}

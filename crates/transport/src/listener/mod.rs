@@ -1,0 +1,625 @@
+//! Incoming connections: accepts the connections of the peers and passes their frames to the caller's bounded inbox.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use quorate_raft::types::{ClusterId, NodeId};
+use quorate_tls::{Shown as Certificate, Stream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::handshake::endpoint::{Endpoint, Opener, Shown, certificate_ends, check_certificate, check_peer};
+use crate::error::{FrameError, LinkError, Refusal, RefusalCode};
+use crate::frame::{Frame, FrameReader};
+use crate::handshake::message::{Answer, Hello, Lane, Welcome, read_message};
+use crate::socket;
+use crate::task::{self, Task};
+
+/// Frames of one peer, in the order in which they arrived on one connection.
+#[derive(Debug)]
+pub struct Inbound {
+    /// The peer, as its handshake named it.
+    pub from: NodeId,
+    /// At least one and at most `max_inbound_batch_len` frames.
+    pub frames: Vec<Frame>,
+    /// The bytes that the frames reserve in the inbox's memory budget. Keep this value with the frames, and drop it
+    /// when they are taken from the inbox.
+    pub room: Room,
+}
+
+/// A reservation of bytes against `max_inbound_bytes` and `max_inbound_bytes_total`. Dropping it releases the bytes.
+#[derive(Debug)]
+pub struct Room(#[expect(dead_code, reason = "dropping it is its use")] [OwnedSemaphorePermit; 2]);
+
+/// The state of the incoming connections, for metrics and status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InboundStatus {
+    /// The peers that are connected to this node, in order.
+    pub connected: Vec<NodeId>,
+    /// Frames received since the start.
+    pub frames_received: u64,
+    /// Bytes received since the start, frame headers included.
+    pub bytes_received: u64,
+    /// Connections that ended before their handshake was complete.
+    pub handshakes_failed: u64,
+    /// Connections that were closed because a frame was damaged or its body did not decode.
+    pub connections_corrupt: u64,
+}
+
+/// A bound socket that does not accept connections yet.
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpListener,
+    address: SocketAddr,
+}
+
+/// A running listener.
+#[derive(Debug, Clone)]
+pub struct ListenerHandle {
+    shared: Arc<ListenerState>,
+}
+
+impl Listener {
+    /// Binds `address` (`host:port`; port 0 takes a free one).
+    ///
+    /// # Errors
+    /// The address cannot be resolved or bound.
+    pub async fn bind(address: &str) -> io::Result<Listener> {
+        let address = address.to_owned();
+        Listener::from_std(tokio::task::spawn_blocking(move || socket::bind_listener(&address)).await??)
+    }
+
+    /// Uses a socket that is already bound.
+    ///
+    /// # Errors
+    /// The socket cannot be set to non-blocking mode.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub fn from_std(listener: std::net::TcpListener) -> io::Result<Listener> {
+        listener.set_nonblocking(true)?;
+        let socket = TcpListener::from_std(listener)?;
+        let address = socket.local_addr()?;
+        Ok(Listener { socket, address })
+    }
+
+    /// The address of the socket.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Accepts connections until `stop` is cancelled. Each connection has a task on `tasks`, in which `decode` turns
+    /// a batch of frames into one inbox message. If `decode` fails, the connection is closed and the error is logged.
+    /// While the inbox is full, no connection is read, so that TCP slows the senders down.
+    pub fn serve<M: Send + 'static>(
+        self,
+        endpoint: Arc<Endpoint>,
+        inbox: mpsc::Sender<M>,
+        decode: impl Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
+        tasks: &TaskTracker,
+        stop: CancellationToken,
+    ) -> ListenerHandle {
+        let node = endpoint.identity.node;
+        let budgets = InboundBudgets {
+            all: Arc::new(Semaphore::new(endpoint.config.max_inbound_bytes_total)),
+            strangers: Arc::new(Semaphore::new(endpoint.config.max_inbound_bytes)),
+        };
+        let shared = Arc::new(ListenerState {
+            endpoint,
+            address: self.address,
+            stop,
+            state: Mutex::default(),
+            budgets,
+            counts: InboundCounts::default(),
+        });
+        let door = Arc::new(Door { shared: shared.clone(), inbox, decode });
+        task::spawn(tasks, Task::Accept { node }, accept(self.socket, door, tasks.clone()));
+        ListenerHandle { shared }
+    }
+}
+
+impl ListenerHandle {
+    /// The address of the socket.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.shared.address
+    }
+
+    /// Closes the connections that `peer` has opened, because it sent a message that no correct node sends, or
+    /// because it is not a member any more. Returns whether there were any. The peer may connect again.
+    pub fn close(&self, peer: NodeId) -> bool {
+        let mut state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let lanes = [Lane::Messages, Lane::Bulk];
+        let closed = lanes.map(|lane| state.connections.remove(&(peer, lane)));
+        closed.into_iter().flatten().map(|connection| connection.end.cancel()).count() > 0
+    }
+
+    /// The state of the incoming connections.
+    pub fn status(&self) -> InboundStatus {
+        let counts = &self.shared.counts;
+        let state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+        InboundStatus {
+            connected: state
+                .connections
+                .keys()
+                .filter(|(_, lane)| *lane == Lane::Messages)
+                .map(|(peer, _)| *peer)
+                .collect(),
+            frames_received: counts.frames_received.load(Ordering::Relaxed),
+            bytes_received: counts.bytes_received.load(Ordering::Relaxed),
+            handshakes_failed: counts.handshakes_failed.load(Ordering::Relaxed),
+            connections_corrupt: counts.connections_corrupt.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// The state that all connections and the handle share.
+#[derive(Debug)]
+struct ListenerState {
+    endpoint: Arc<Endpoint>,
+    address: SocketAddr,
+    stop: CancellationToken,
+    state: Mutex<Connections>,
+    budgets: InboundBudgets,
+    counts: InboundCounts,
+}
+
+/// Shared limits on the bytes of frames that were received but not yet processed. In addition to these limits, each connection from a cluster member
+/// has its own limit.
+#[derive(Debug)]
+struct InboundBudgets {
+    /// The byte budget that all connections share.
+    all: Arc<Semaphore>,
+    /// The byte budget that the connections of non-members share.
+    strangers: Arc<Semaphore>,
+}
+
+/// An accepted connection.
+#[derive(Debug)]
+struct Accepted {
+    number: u64,
+    /// Cancelling this token closes the connection.
+    end: CancellationToken,
+    /// Cancelled once the task of the connection delivers no more frames.
+    ended: CancellationToken,
+    is_member: bool,
+}
+
+/// The open connections.
+#[derive(Debug, Default)]
+struct Connections {
+    /// The accepted connections: at most one for each combination of peer and lane (messages or bulk transfers).
+    connections: BTreeMap<(NodeId, Lane), Accepted>,
+    /// The running handshakes by number, each with a token that ends it. Invariant: at most `max_handshakes`.
+    handshakes: BTreeMap<u64, CancellationToken>,
+    /// A counter that numbers the incoming connections. It holds the last number that was assigned.
+    newest: u64,
+    /// The last failed handshake that was logged as a warning.
+    last_failure: Option<LoggedFailure>,
+}
+
+/// The reason and the time of a warning about a failed handshake.
+#[derive(Debug)]
+struct LoggedFailure {
+    reason: String,
+    at: Instant,
+}
+
+impl Connections {
+    /// Whether a failed handshake is logged as a warning: once for each new reason, and at most once a second. Without
+    /// this limit any host that can reach the port could fill the disk with log lines.
+    fn is_worth_a_warning(&mut self, reason: &str, now: Instant) -> bool {
+        let is_known = |last: &LoggedFailure| last.reason == reason || now - last.at < WARNING_PAUSE;
+        if self.last_failure.as_ref().is_some_and(is_known) {
+            return false;
+        }
+        self.last_failure = Some(LoggedFailure { reason: reason.to_owned(), at: now });
+        true
+    }
+
+    /// Closes the oldest connection that matches `counted`, if more than `max_len` connections match.
+    fn end_oldest(&mut self, max_len: usize, counted: impl Fn(&Accepted) -> bool) {
+        let all = || self.connections.iter().filter(|(_, connection)| counted(connection));
+        if all().count() > max_len
+            && let Some(place) =
+                all().min_by_key(|(_, connection)| connection.number).map(|(place, _)| *place)
+        {
+            self.connections.remove(&place).expect("it was found just now").end.cancel();
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct InboundCounts {
+    frames_received: AtomicU64,
+    bytes_received: AtomicU64,
+    handshakes_failed: AtomicU64,
+    connections_corrupt: AtomicU64,
+}
+
+/// A connection after its handshake.
+struct Greeted {
+    stream: Stream,
+    certificate: Option<Certificate>,
+    peer: NodeId,
+    lane: Lane,
+}
+
+/// The data that each connection task needs.
+struct Door<M, D> {
+    shared: Arc<ListenerState>,
+    inbox: mpsc::Sender<M>,
+    decode: D,
+}
+
+/// Accepts connections and starts a task for each. If more than `max_handshakes` handshakes are running, the oldest is aborted. A real peer finishes
+/// its handshake in milliseconds, so connections that send nothing cannot lock it out.
+async fn accept<M, D>(socket: TcpListener, door: Arc<Door<M, D>>, tasks: TaskTracker)
+where
+    M: Send + 'static,
+    D: Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
+{
+    let shared = door.shared.clone();
+    // An aborted connection keeps its socket until its task runs. Without this bound, a burst of connections could take the log's file descriptors.
+    let config = &shared.endpoint.config;
+    let sockets = Arc::new(Semaphore::new(config.max_handshakes + config.max_connections + 1));
+    let work = async {
+        while let Ok(permit) = Arc::clone(&sockets).acquire_owned().await {
+            match socket.accept().await {
+                Ok((stream, address)) => {
+                    let (number, crowded_out) = shared.begin_handshake();
+                    let connection = door.clone().connection(stream, number, crowded_out);
+                    task::spawn(&tasks, Task::Inbound { address }, async move {
+                        connection.await;
+                        drop(permit);
+                    });
+                }
+                Err(error) => {
+                    // Most likely the process has no free file descriptor. The pause gives other connections time to
+                    // close.
+                    tracing::warn!(%error, "cannot accept a connection of a peer, trying again");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = shared.stop.cancelled() => {}
+        () = work => {}
+    }
+}
+
+impl<M, D> Door<M, D>
+where
+    M: Send + 'static,
+    D: Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
+{
+    /// The task of one connection.
+    async fn connection(self: Arc<Self>, stream: TcpStream, number: u64, crowded_out: CancellationToken) {
+        let shared = &self.shared;
+        let config = &shared.endpoint.config;
+        let handshake = async {
+            timeout(config.handshake_timeout(), shared.shake_hands(stream)).await.unwrap_or(Err(
+                LinkError::Timeout {
+                    doing: "waiting for the handshake",
+                    after_ms: config.handshake_timeout_ms,
+                },
+            ))
+        };
+        let greeted = tokio::select! {
+            () = shared.stop.cancelled() => return,
+            () = crowded_out.cancelled() => Err(LinkError::CrowdedOut),
+            greeted = handshake => greeted,
+        };
+        shared.end_handshake(number);
+        let Greeted { mut stream, certificate, peer, lane } = match greeted {
+            Ok(greeted) => greeted,
+            Err(LinkError::Bootstrapping(_)) => return,
+            Err(error) => return shared.note_failed_handshake(&error),
+        };
+        let is_member = (shared.endpoint.is_member)(peer);
+        let (end, ended) = (CancellationToken::new(), CancellationToken::new());
+        let _ended = ended.clone().drop_guard();
+        let connection = Accepted { number, end: end.clone(), ended, is_member };
+        let Ok(older) = shared.register(peer, lane, connection) else { return };
+        let since = Instant::now();
+        // Log the connection only once it has lasted for `BRIEF`. A peer that refuses this node reconnects twice a second, which would fill the log.
+        let told = async {
+            tokio::time::sleep(BRIEF).await;
+            tracing::info!(%peer, "a peer has connected");
+            std::future::pending().await
+        };
+        let receive = async {
+            // Wait until the peer's previous connection has ended. The Raft core must not get frames of an old connection after those of a new one.
+            if let Some(older) = &older {
+                older.cancelled().await;
+            }
+            self.receive(peer, is_member, &mut stream).await
+        };
+        let error = tokio::select! {
+            () = shared.stop.cancelled() => LinkError::Stopping,
+            () = end.cancelled() => LinkError::Replaced,
+            error = certificate_ends(shared.endpoint.tls.clone(), certificate) => error,
+            error = receive => error,
+            error = told => error,
+        };
+        // Do not end this task before the peer's previous connection has ended. The peer's next connection waits only for this task. If this task
+        // ended early, the next connection could deliver frames while the previous connection still delivers older frames.
+        drop(stream);
+        if let Some(older) = older {
+            older.cancelled().await;
+        }
+        shared.unregister(peer, lane, number);
+        // A peer that is killed while it writes leaves half a frame. That is a normal end, not damage.
+        let cut = matches!(error, LinkError::Frame(FrameError::Truncated { .. }));
+        if !cut && matches!(error, LinkError::Frame(_) | LinkError::Body(_)) {
+            shared.counts.connections_corrupt.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(%peer, reason = %error, "closing a connection: the peer sent an invalid message");
+        } else if since.elapsed() < BRIEF {
+            tracing::debug!(%peer, reason = %error, "the connection of a peer has ended at once");
+        } else {
+            tracing::info!(%peer, reason = %error, "the connection of a peer has ended");
+        }
+    }
+
+    /// Reads frames and passes them on until the connection ends.
+    async fn receive(&self, peer: NodeId, is_member: bool, stream: &mut Stream) -> LinkError {
+        let config = &self.shared.endpoint.config;
+        let mut reader = FrameReader::new(config.max_frame_body_bytes, config.read_buffer_bytes);
+        let strangers = &self.shared.budgets.strangers;
+        let budget = if is_member {
+            Arc::new(Semaphore::new(config.max_inbound_bytes))
+        } else {
+            Arc::clone(strangers)
+        };
+        loop {
+            let count = match stream.read_buf(reader.space()).await {
+                Ok(count) => count,
+                // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
+                Err(source) => return LinkError::Io { doing: "reading", source },
+            };
+            if count == 0 {
+                return match reader.finish() {
+                    Ok(()) => LinkError::Closed { doing: "it was open" },
+                    Err(error) => error.into(),
+                };
+            }
+            self.shared.counts.bytes_received.fetch_add(count as u64, Ordering::Relaxed);
+            if let Err(error) = self.deliver(peer, &mut reader, &budget).await {
+                return error;
+            }
+        }
+    }
+
+    /// Delivers the complete frames in `reader` to the inbox, and waits while the inbox's byte budget is used up. If a frame is damaged, the frames
+    /// before it are still delivered.
+    async fn deliver(
+        &self,
+        peer: NodeId,
+        reader: &mut FrameReader,
+        budget: &Arc<Semaphore>,
+    ) -> Result<(), LinkError> {
+        let config = &self.shared.endpoint.config;
+        loop {
+            let mut frames = Vec::new();
+            let end = take_frames(reader, &mut frames, config.max_inbound_batch_len);
+            if !frames.is_empty() {
+                self.shared.counts.frames_received.fetch_add(frames.len() as u64, Ordering::Relaxed);
+                // A batch of frames may be larger than the connection's whole byte budget. Cap the reservation, or it would wait forever.
+                let bytes = inbox_bytes(&frames).min(config.max_inbound_bytes);
+                let bytes = u32::try_from(bytes).expect("the bound on max_inbound_bytes fits 32 bits");
+                let own = Arc::clone(budget).acquire_many_owned(bytes).await;
+                let shared = Arc::clone(&self.shared.budgets.all).acquire_many_owned(bytes).await;
+                let room = Room([own, shared].map(|room| room.expect("nobody closes a budget")));
+                let message = (self.decode)(Inbound { from: peer, frames, room }).map_err(LinkError::Body)?;
+                self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
+            }
+            if end? {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The bytes that `frames` take from the inbox's memory budget: their length, plus an estimate for each decoded
+/// message. Without the estimate a peer could exhaust memory and processor time with many tiny messages.
+fn inbox_bytes(frames: &[Frame]) -> usize {
+    frames.iter().map(|frame| frame.wire_len_bytes() + MESSAGE_BYTES).sum()
+}
+
+/// Moves complete frames from `reader` to `frames`, up to `max_len`. Returns true if it stopped because `reader` has no further complete frame.
+fn take_frames(
+    reader: &mut FrameReader,
+    frames: &mut Vec<Frame>,
+    max_len: usize,
+) -> Result<bool, FrameError> {
+    while frames.len() < max_len {
+        match reader.next_frame()? {
+            Some(frame) => frames.push(frame),
+            None => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+impl ListenerState {
+    /// The called node's side of the handshake.
+    async fn shake_hands(&self, stream: TcpStream) -> Result<Greeted, LinkError> {
+        socket::prepare(&stream, &self.endpoint.config)
+            .map_err(|source| LinkError::Io { doing: "setting up the socket", source })?;
+        let (mut stream, certificate) = match &self.endpoint.tls {
+            None => (Stream::Plain(stream), None),
+            Some(tls) => {
+                let accepted = tls.accept_node(stream).await;
+                let (stream, shown) = accepted
+                    .map_err(|source| LinkError::Io { doing: "encrypting the connection", source })?;
+                (stream, Some(shown))
+            }
+        };
+        let hello = read_message(&mut stream, Hello::decode).await?;
+        let verdict = match check_certificate(certificate.as_ref(), hello.from.node) {
+            Ok(()) => self.judge(&hello).await,
+            Err(refusal) => Err((refusal, format!("the caller says that it is {}", hello.from.node))),
+        };
+        let answer = match &verdict {
+            Ok(answer) => answer.clone(),
+            Err((refusal, _)) => Answer::Refused(refusal.clone()),
+        };
+        stream
+            .write_all(&answer.encode())
+            .await
+            .map_err(|source| LinkError::Io { doing: "answering the handshake", source })?;
+        stream.flush().await.map_err(|source| LinkError::Io { doing: "answering the handshake", source })?;
+        match verdict {
+            Ok(Answer::Probed(_)) => Err(LinkError::Bootstrapping("answered a probe")),
+            Ok(_) => Ok(Greeted { stream, certificate, peer: hello.from.node, lane: hello.lane }),
+            Err((refusal, detail)) => {
+                // Shut down the write side first, so that the peer receives the refusal. Closing a socket with unread incoming data causes a TCP
+                // reset, which can discard the refusal.
+                stream.shutdown().await.map_err(|source| LinkError::Io { doing: "closing", source })?;
+                Err(LinkError::RefusedHere { refusal, detail })
+            }
+        }
+    }
+
+    /// Accepts or refuses the handshake of a connecting node. The `String` in the error holds details for this node's diagnostic log.
+    async fn judge(&self, hello: &Hello) -> Result<Answer, (Refusal, String)> {
+        let identity = self.endpoint.identity_for(hello.from.node);
+        let version = hello.judge(&identity, self.endpoint.config.max_wire_version);
+        let version = version.map_err(|refusal| {
+            let detail = format!("this cluster is {}, the caller's {}", identity.cluster, hello.from.cluster);
+            (refusal, detail)
+        })?;
+        let bootstrap = &self.endpoint.bootstrap;
+        if let Some(probe) = &hello.probe {
+            return Ok(Answer::Probed(bootstrap.with(|state| state.on_probe(probe))));
+        }
+        if identity.cluster == ClusterId::NIL {
+            bootstrap.with(|state| state.on_called(hello.from.node, hello.from.cluster));
+            let text = format!("{} has an empty data directory and belongs to no cluster yet", identity.node);
+            let refusal = Refusal { code: RefusalCode::NoCluster, text, known_start: None };
+            return Err((refusal, format!("the caller's cluster is {}", hello.from.cluster)));
+        }
+        let shown = Shown { incarnation: hello.from.incarnation, start: hello.start, behind: hello.behind };
+        check_peer(&self.endpoint, hello.from.node, shown, Opener::Peer).await?;
+        let (start, behind) = ((self.endpoint.start)(), (self.endpoint.is_behind)());
+        let shown = Shown { incarnation: identity.incarnation, start, behind };
+        Ok(Answer::Welcome(Welcome { version, node: identity.node, shown }))
+    }
+
+    /// Registers a new handshake, and ends the oldest one if there are too many.
+    fn begin_handshake(&self) -> (u64, CancellationToken) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.newest += 1;
+        let (number, crowded_out) = (state.newest, CancellationToken::new());
+        state.handshakes.insert(number, crowded_out.clone());
+        if state.handshakes.len() > self.endpoint.config.max_handshakes
+            && let Some((_, oldest)) = state.handshakes.pop_first()
+        {
+            oldest.cancel();
+        }
+        (number, crowded_out)
+    }
+
+    fn end_handshake(&self, number: u64) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).handshakes.remove(&number);
+    }
+
+    /// Registers an accepted connection. A peer uses only one connection for each purpose (`Lane`), so the peer's previous connection for that
+    /// purpose is closed. If there are too many connections, the oldest connection is closed too.
+    ///
+    /// Returns a token that is cancelled when the peer's previous connection has ended, or `None` if there is no previous connection.
+    ///
+    /// # Errors
+    /// If a newer connection of the same peer and purpose has finished its handshake first.
+    fn register(
+        &self,
+        peer: NodeId,
+        lane: Lane,
+        connection: Accepted,
+    ) -> Result<Option<CancellationToken>, LinkError> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.connections.get(&(peer, lane)).is_some_and(|current| current.number > connection.number) {
+            return Err(LinkError::Replaced);
+        }
+        let older = state.connections.insert((peer, lane), connection);
+        if let Some(older) = &older {
+            older.end.cancel();
+        }
+        let config = &self.endpoint.config;
+        state.end_oldest(config.max_strangers, |connection| !connection.is_member);
+        state.end_oldest(config.max_connections, |_| true);
+        Ok(older.map(|older| older.ended))
+    }
+
+    fn unregister(&self, peer: NodeId, lane: Lane, number: u64) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.connections.get(&(peer, lane)).is_some_and(|current| current.number == number) {
+            state.connections.remove(&(peer, lane));
+        }
+    }
+
+    /// Counts a failed handshake and logs it.
+    fn note_failed_handshake(&self, error: &LinkError) {
+        self.counts.handshakes_failed.fetch_add(1, Ordering::Relaxed);
+        let reason = error.to_string();
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        // Founders that learn of their cluster a moment before this node are no cause for a warning.
+        let is_early =
+            matches!(error, LinkError::RefusedHere { refusal, .. } if refusal.code == RefusalCode::NoCluster);
+        if !is_early && state.is_worth_a_warning(&reason, Instant::now()) {
+            tracing::warn!(%reason, "a connection on the peer port failed before it was accepted");
+        } else {
+            tracing::debug!(%reason, "a connection on the peer port failed before it was accepted");
+        }
+    }
+}
+
+/// The pause after an error of `accept`.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The estimated size of a decoded message. It counts toward the inbox's byte budget in addition to the frame.
+const MESSAGE_BYTES: usize = 128;
+/// The minimum duration of a connection that is logged at info level. A shorter connection is logged at debug level. An invalid message is always
+/// logged as an error.
+const BRIEF: Duration = Duration::from_secs(1);
+/// The shortest time between two warnings about failed handshakes.
+const WARNING_PAUSE: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use bytes::Bytes;
+
+    use super::{Connections, MESSAGE_BYTES, inbox_bytes};
+    use crate::frame::Frame;
+
+    /// Regression test: the inbox's memory budget counted only the bytes of each frame, not the memory of the decoded message. So a budget of 32 MiB
+    /// admitted 1.6 million small messages, which used 160 MiB. Known bug Q09.
+    #[test]
+    fn small_messages_take_their_memory_from_the_budget() {
+        let frames = vec![Frame { kind: 1, body: Bytes::new() }; 1_000];
+        assert!(inbox_bytes(&frames) > 1_000 * MESSAGE_BYTES);
+    }
+
+    /// Regression test: each handshake that failed for a new reason caused a warning, without a rate limit.
+    #[test]
+    fn failed_handshakes_do_not_fill_the_log() {
+        let (mut state, begin) = (Connections::default(), Instant::now());
+        let mut warns = |reason: &str, after_ms| {
+            state.is_worth_a_warning(reason, begin + Duration::from_millis(after_ms))
+        };
+        assert!(warns("wrong cluster", 0));
+        assert!(!warns("corrupt", 999), "the last warning is less than a second old");
+        assert!(warns("corrupt", 1_000));
+        assert!(!warns("corrupt", 60_000), "the reason is known");
+    }
+}

@@ -386,10 +386,10 @@ mod tests {
             ("max_apply_lag_len", replica.max_apply_lag_len),
             ("max_reads_len", replica.max_reads_len as u64),
             ("snapshot_window_len", replica.snapshot_window_len),
-            ("max_snapshot_asks_len", replica.max_snapshot_asks_len as u64),
+            ("max_snapshot_requests_len", replica.max_snapshot_requests_len as u64),
             ("max_connections", transport.max_connections as u64),
             ("max_handshakes", transport.max_handshakes as u64),
-            ("max_strangers", transport.max_strangers as u64),
+            ("max_non_member_connections", transport.max_non_member_connections as u64),
         ];
         for (name, count) in counts {
             let row = format!("| `{name}` | {count} |");

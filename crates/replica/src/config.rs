@@ -20,14 +20,14 @@ pub struct ReplicaConfig {
     /// The timeout of a read, in ticks.
     pub read_timeout_ticks: u64,
     /// The pause before a refused proposal or read is tried again, in ticks. A random part of up to the same length is added.
-    pub retry_pause_ticks: u64,
+    pub retry_delay_ticks: u64,
     /// A request to the leader is sent again after this many ticks without an answer.
     pub forward_retry_ticks: u64,
     /// The most unanswered proposals of local callers. More are refused as `Overloaded`.
     pub max_pending_len: usize,
     /// The most bytes of commands in unanswered proposals of local callers. More are refused as `Overloaded`.
     pub max_pending_bytes: usize,
-    /// A `Forward` or `ForwardReply` message is full once its commands or replies reach this many bytes. The last item may exceed the limit.
+    /// A `Forward` or `ForwardResponses` message is full once its commands or replies reach this many bytes. The last item may exceed the limit.
     pub max_forward_bytes: usize,
     /// The largest reply that is sent to a peer, in bytes. For a larger one, the caller at the peer is told that the command was applied and the
     /// reply cannot be delivered. Together with `max_forward_bytes` it must fit a frame.
@@ -59,14 +59,14 @@ pub struct ReplicaConfig {
     /// The most bytes of snapshots that this node sends in a tick, to all peers together. At least one chunk is sent.
     pub snapshot_send_bytes_per_tick: u64,
     /// The limit on queued requests from peers for snapshot chunks. Further requests are dropped, and the peers repeat them.
-    pub max_snapshot_asks_len: usize,
+    pub max_snapshot_requests_len: usize,
     /// A snapshot, and the log entries after it, are kept for this many ticks after a peer last requested a chunk.
     pub snapshot_pin_ticks: u64,
     /// The most bytes of log that are kept for a peer that fetches a snapshot. Beyond that, the peer must fetch a newer snapshot.
     pub max_snapshot_pin_log_bytes: u64,
     /// The maximum number of proposals that this node traces at the same time, for `--explain` or for distributed tracing. Further proposals run
     /// without a trace.
-    pub max_explain_len: usize,
+    pub max_traces_len: usize,
 }
 
 impl ReplicaConfig {
@@ -79,7 +79,7 @@ impl ReplicaConfig {
             tick_us: 1_000,
             proposal_timeout_ticks: 10_000,
             read_timeout_ticks: 10_000,
-            retry_pause_ticks: 20,
+            retry_delay_ticks: 20,
             forward_retry_ticks: 1_000,
             max_pending_len: 65_536,
             max_pending_bytes: 64 << 20,
@@ -96,10 +96,10 @@ impl ReplicaConfig {
             snapshot_window_len: 8,
             snapshot_retry_ticks: 4_000,
             snapshot_send_bytes_per_tick: 1 << 20,
-            max_snapshot_asks_len: 1_024,
+            max_snapshot_requests_len: 1_024,
             snapshot_pin_ticks: 60_000,
             max_snapshot_pin_log_bytes: 8 << 30,
-            max_explain_len: 256,
+            max_traces_len: 256,
         }
     }
 
@@ -114,7 +114,7 @@ impl ReplicaConfig {
             ("tick_us", self.tick_us > 0),
             ("proposal_timeout_ticks", self.proposal_timeout_ticks > 0),
             ("read_timeout_ticks", self.read_timeout_ticks > 0),
-            ("retry_pause_ticks", self.retry_pause_ticks > 0),
+            ("retry_delay_ticks", self.retry_delay_ticks > 0),
             ("forward_retry_ticks", self.forward_retry_ticks > 0),
             ("max_pending_len", self.max_pending_len > 0),
             ("max_pending_bytes", self.max_pending_bytes > 0),
@@ -131,7 +131,7 @@ impl ReplicaConfig {
             ("snapshot_window_len", self.snapshot_window_len > 0),
             ("snapshot_retry_ticks", self.snapshot_retry_ticks > 0),
             ("snapshot_send_bytes_per_tick", self.snapshot_send_bytes_per_tick > 0),
-            ("max_snapshot_asks_len", self.max_snapshot_asks_len > 0),
+            ("max_snapshot_requests_len", self.max_snapshot_requests_len > 0),
             ("snapshot_pin_ticks", self.snapshot_pin_ticks > 0),
         ];
         match positive.iter().find(|(_, holds)| !holds) {

@@ -5,15 +5,15 @@ use quorate_raft::entry::Entry;
 use quorate_raft::ready::{Fact, Write};
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
-use crate::admin::ClusterOutcome;
-use crate::apply::divergence::Difference;
+use crate::admin::AdminResult;
+use crate::apply::divergence::Divergence;
 use crate::error::{ProposeError, ReadError};
 use crate::trace::{LeaderTrace, Step, Trace};
 use crate::input::Ticket;
 use crate::wire::PeerMessage;
 
 /// The result of a proposal: the encoded reply of the state machine, or an error.
-pub type Outcome = Result<Bytes, ProposeError>;
+pub type ProposeResult = Result<Bytes, ProposeError>;
 
 /// A task for the runtime. Effects are carried out in their order.
 #[derive(Debug)]
@@ -77,8 +77,8 @@ pub enum Effect {
         /// The position of the chunk within the snapshot, counted from 0.
         chunk: u64,
     },
-    /// Store a chunk of the snapshot that this node fetches. Chunk 0 starts a new file. Then feed `Input::ChunkStored`, `Input::ChunkNoRoom` or
-    /// `Input::ChunkRefused`.
+    /// Store a chunk of the snapshot that this node fetches. Chunk 0 starts a new file. Then feed `Input::ChunkStored`, `Input::ChunkDiskFull` or
+    /// `Input::ChunkInvalid`.
     StoreChunk {
         /// The position of the chunk within the snapshot, counted from 0.
         chunk: u64,
@@ -88,14 +88,14 @@ pub enum Effect {
     /// Delete the stored chunks of the snapshot that this node fetched. It is not needed any more.
     DiscardSnapshot,
     /// A proposal of a local caller is refused, or the leader has answered it.
-    Answer {
+    Respond {
         /// The ticket of the caller that gets the answer.
         ticket: Ticket,
         /// The outcome of the proposal, and its trace if the caller asked for one.
-        answered: Answered,
+        response: ProposalResponse,
     },
     /// A read of a local caller is refused.
-    RefuseRead {
+    RejectRead {
         /// The ticket of the caller whose read is refused.
         ticket: Ticket,
         /// Why the read is refused.
@@ -103,12 +103,12 @@ pub enum Effect {
     },
     /// The state of this node differs from that of other nodes. If a quorum agrees on another state, the node must stop at once with an error.
     /// Otherwise the difference is only reported.
-    Diverged(Difference),
+    Diverged(Divergence),
     /// From now on, send a start number greater than the field `known` in handshakes. The start number counts this node's starts.
     ///
     /// A peer has refused this node's start number as too low, because the node runs on an older copy of its data directory. The node may rejoin now,
     /// because it has durably recorded that it may lack entries.
-    StartAbove {
+    RaiseStartNumber {
         /// The highest start number of this node that the refusing peer has seen.
         known: u64,
     },
@@ -119,11 +119,11 @@ pub enum Effect {
         by: NodeId,
     },
     /// Answer an operator's request for a leadership transfer or a membership change.
-    AnswerCluster {
+    RespondAdmin {
         /// The ticket of the caller that gets the answer.
         ticket: Ticket,
         /// The result of the leadership transfer or membership change.
-        result: ClusterOutcome,
+        result: AdminResult,
     },
     /// The recorded steps of a proposal with a trace context, for distributed tracing. The runtime may drop them.
     Traced(Box<LeaderTrace>),
@@ -138,12 +138,12 @@ pub struct ApplyBatch {
     /// The committed entries to apply, in log order and without gaps.
     pub entries: Vec<Entry>,
     /// The callers that wait for entries of this batch, sorted by log index. Each entry has at most one caller.
-    pub waiting: Vec<Waiting>,
+    pub waiters: Vec<Waiter>,
 }
 
 /// A caller that waits for an entry to be applied.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct Waiter {
     /// The index of the entry.
     pub index: Index,
     /// The ticket of the waiting caller.
@@ -169,9 +169,9 @@ pub enum FetchPurpose {
 
 /// The answer to a proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answered {
+pub struct ProposalResponse {
     /// The reply or the error.
-    pub outcome: Outcome,
+    pub outcome: ProposeResult,
     /// The recorded steps of the proposal, if the caller asked for a trace.
     pub trace: Option<Vec<Step>>,
 }

@@ -6,8 +6,8 @@ use quorate_raft::level::Level;
 use quorate_raft::snapshot::{SnapshotMeta, SnapshotName};
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 
-use crate::admin::ClusterRequest;
-use crate::apply::divergence::StateMark;
+use crate::admin::AdminRequest;
+use crate::apply::divergence::StateChecksum;
 use crate::wire::PeerMessage;
 use crate::request::CommandEnvelope;
 
@@ -28,7 +28,7 @@ pub struct Now {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Chunk {
     /// The requested chunk of the snapshot was read successfully.
-    Here {
+    Found {
         /// The snapshot that the chunk belongs to.
         name: SnapshotName,
         /// The position of the chunk within the snapshot, counted from 0.
@@ -57,19 +57,19 @@ pub enum Input {
         /// The received message.
         message: PeerMessage,
     },
-    /// A local caller proposes a command. It is answered exactly once: by the applier or by `Effect::Answer`.
+    /// A local caller proposes a command. It is answered exactly once: by the applier or by `Effect::Respond`.
     Propose {
         /// The ticket of the caller that waits for the answer.
         ticket: Ticket,
         /// The command. Without a request id, the replica uses the node's own session.
         command: CommandEnvelope,
-        /// Whether the caller wants a trace of the proposal (`Answered::trace`).
+        /// Whether the caller wants a trace of the proposal (`ProposalResponse::trace`).
         explain: bool,
         /// The caller's timeout in ticks, if that is shorter than the node's. The replica must know it, because only the replica knows whether
         /// the proposal was ever sent.
-        patience_ticks: Option<u64>,
+        timeout_ticks: Option<u64>,
     },
-    /// A local caller wants a linearizable read. It is answered exactly once, by `Effect::Read` or `Effect::RefuseRead`.
+    /// A local caller wants a linearizable read. It is answered exactly once, by `Effect::Read` or `Effect::RejectRead`.
     Read {
         /// The ticket of the caller that waits for the read.
         ticket: Ticket,
@@ -81,16 +81,16 @@ pub enum Input {
         /// The number of the first log write that was discarded because the disk is full.
         from: WriteNumber,
     },
-    /// The applier has applied a batch. This is `Applied::report`, unchanged.
+    /// The applier has applied a batch. This is `ApplyResult::report`, unchanged.
     Applied {
         /// The last index of the batch.
         through: Index,
         /// Outcomes that the replica must handle: of proposals that peers forwarded, and of the command that opens the node's own session.
-        forwarded: Vec<(Ticket, crate::effect::Outcome)>,
+        forwarded: Vec<(Ticket, crate::effect::ProposeResult)>,
         /// The ids of the sessions for which local callers got the error `SessionUnknown` in this batch. Nearly always empty.
         unknown_sessions: Vec<u128>,
         /// The state hashes that the applier took during this batch. The replica compares them with the hashes of the peers.
-        marks: Vec<StateMark>,
+        checksums: Vec<StateChecksum>,
         /// The feature level after the batch.
         level: Level,
         /// When the state machine wants to be woken, in milliseconds since 1970.
@@ -138,21 +138,21 @@ pub enum Input {
         /// The total number of chunks of the snapshot.
         chunks: u64,
         /// The metadata of the snapshot, once all chunks are durable.
-        whole: Option<SnapshotMeta>,
+        meta: Option<SnapshotMeta>,
     },
     /// A snapshot chunk was not stored, because the disk is full. The earlier chunks are kept.
-    ChunkNoRoom,
+    ChunkDiskFull,
     /// A received snapshot chunk was invalid, or the complete snapshot does not match the description in its first chunk.
-    ChunkRefused,
+    ChunkInvalid,
     /// A connection to a peer was opened. The peer has accepted this node and this node's current start number. Earlier messages may be lost.
-    Linked {
+    Connected {
         /// The peer that accepted the connection.
         peer: NodeId,
         /// The start number of this node that the peer accepted.
         start: u64,
     },
     /// A peer refuses the connection, because it has seen a more recent start of this node. This node may run on an older copy of its data directory.
-    OlderStart {
+    StaleStart {
         /// The peer that refuses the connection.
         peer: NodeId,
         /// The newer start number of this node that the peer has seen.
@@ -175,19 +175,19 @@ pub enum Input {
     },
     /// Start an election now (for tests and operators).
     Campaign,
-    /// A local caller sends a request about the cluster. It is answered exactly once, by `Effect::AnswerCluster`.
-    Cluster {
+    /// A local caller sends a request about the cluster. It is answered exactly once, by `Effect::RespondAdmin`.
+    Admin {
         /// The ticket of the caller that waits for the answer.
         ticket: Ticket,
         /// The requested leadership transfer or membership change.
-        request: ClusterRequest,
+        request: AdminRequest,
     },
     /// An operator's request was not sent to the leader, because the connection is down or its send queue is full.
-    ClusterUnsent {
+    AdminUnsent {
         /// The ticket of the request.
         ticket: Ticket,
     },
     /// Whether a quorum of the members refuses this node's connections with the reason "not a member". If a node was removed while it was down, these
     /// refusals tell it about its removal.
-    Refused(bool),
+    RejectedAsNonMember(bool),
 }

@@ -8,7 +8,7 @@ use crate::input::Ticket;
 
 /// The sender of a request, which gets the answer.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Origin {
     /// A local caller.
     Local(Ticket),
     /// A peer that has forwarded its request here, because it believes that this node leads.
@@ -17,19 +17,19 @@ pub(crate) enum Asker {
     Node,
 }
 
-impl Asker {
+impl Origin {
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Asker::Peer(..))
+        matches!(self, Origin::Peer(..))
     }
 }
 
 /// A table of callers that wait for an answer. `T` is the type of their requests, for example a proposal. The key is a number that this node gives to
 /// each request.
 #[derive(Debug)]
-pub(crate) struct Callers<T> {
+pub(crate) struct PendingRequests<T> {
     /// The callers, sorted by request number. If a caller is answered before an older caller, its slot becomes `None`. Invariant: the first slot is
     /// not `None`.
-    slots: VecDeque<(u64, Option<Caller<T>>)>,
+    slots: VecDeque<(u64, Option<Pending<T>>)>,
     /// The number of callers that still wait for an answer.
     len: usize,
     /// The requests to send to the leader: the tick at which each is due, and its number.
@@ -40,8 +40,8 @@ pub(crate) struct Callers<T> {
 
 /// A caller that waits for an answer. It gets exactly one.
 #[derive(Debug)]
-pub(crate) struct Caller<T> {
-    pub(crate) asker: Asker,
+pub(crate) struct Pending<T> {
+    pub(crate) origin: Origin,
     pub(crate) request: T,
     /// The tick at which the request was or will be sent to the leader.
     due: u64,
@@ -49,22 +49,22 @@ pub(crate) struct Caller<T> {
     pub(crate) deadline: u64,
 }
 
-impl<T> Default for Callers<T> {
-    fn default() -> Callers<T> {
-        Callers { slots: VecDeque::new(), len: 0, due: BTreeSet::new(), expiry: u64::MAX }
+impl<T> Default for PendingRequests<T> {
+    fn default() -> PendingRequests<T> {
+        PendingRequests { slots: VecDeque::new(), len: 0, due: BTreeSet::new(), expiry: u64::MAX }
     }
 }
 
-impl<T> Callers<T> {
+impl<T> PendingRequests<T> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Caller<T>> {
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Pending<T>> {
         self.slot(number)?.as_mut()
     }
 
-    fn slot(&mut self, number: u64) -> Option<&mut Option<Caller<T>>> {
+    fn slot(&mut self, number: u64) -> Option<&mut Option<Pending<T>>> {
         // Request numbers are often consecutive, so try the offset from the first number before the binary search.
         let guess = usize::try_from(number.checked_sub(self.slots.front()?.0)?).ok();
         let guess = guess.filter(|at| self.slots.get(*at).is_some_and(|slot| slot.0 == number));
@@ -73,9 +73,9 @@ impl<T> Callers<T> {
     }
 
     /// Adds a caller, whose request is to be sent from the tick `due` on.
-    pub(crate) fn insert(&mut self, number: u64, asker: Asker, request: T, due: u64, deadline: u64) {
+    pub(crate) fn insert(&mut self, number: u64, origin: Origin, request: T, due: u64, deadline: u64) {
         assert!(self.slots.back().is_none_or(|last| last.0 < number), "numbers only rise");
-        self.slots.push_back((number, Some(Caller { asker, request, due, deadline })));
+        self.slots.push_back((number, Some(Pending { origin, request, due, deadline })));
         self.len += 1;
         self.due.insert((due, number));
         self.expiry = self.expiry.min(deadline);
@@ -83,7 +83,7 @@ impl<T> Callers<T> {
 
     /// Removes a caller, to be answered. `None` if it was answered before.
     #[must_use = "a caller that is taken out must be answered"]
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Caller<T>> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Pending<T>> {
         let caller = self.slot(number)?.take()?;
         self.len -= 1;
         self.slots.drain(..self.slots.iter().take_while(|slot| slot.1.is_none()).count());
@@ -124,7 +124,7 @@ impl<T> Callers<T> {
     }
 
     /// The request numbers of all callers that match `is_wanted`, in ascending order.
-    pub(crate) fn all(&self, is_wanted: impl Fn(&Caller<T>) -> bool) -> Vec<u64> {
+    pub(crate) fn all(&self, is_wanted: impl Fn(&Pending<T>) -> bool) -> Vec<u64> {
         let wanted = self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
         wanted.map(|(number, _)| *number).collect()
     }
@@ -141,13 +141,13 @@ const CALLERS_PER_TICK: u64 = 1_024;
 
 #[cfg(test)]
 mod tests {
-    use super::{Asker, Callers};
+    use super::{Origin, PendingRequests};
 
     #[test]
     fn callers_are_found_despite_gaps_and_a_slow_one_keeps_few_slots() {
-        let mut callers = Callers::default();
+        let mut callers = PendingRequests::default();
         let numbers: Vec<u64> = (1..100).filter(|number| number % 7 != 0).collect();
-        numbers.iter().for_each(|number| callers.insert(*number, Asker::Node, *number, 0, 9));
+        numbers.iter().for_each(|number| callers.insert(*number, Origin::Node, *number, 0, 9));
         assert!([0, 7, 100].into_iter().all(|number| callers.get_mut(number).is_none()));
         for number in &numbers[1..] {
             assert_eq!(callers.remove(*number).map(|caller| caller.request), Some(*number));

@@ -14,18 +14,18 @@ use quorate_raft::status::Role;
 use quorate_raft::types::{Index, NodeId, Term};
 
 use crate::apply::queue::ApplyQueue;
-use crate::pending::{Asker, Callers};
-use crate::admin::{CallStage, ClusterCall};
+use crate::pending::{Origin, PendingRequests};
+use crate::admin::{AdminStage, AdminCall};
 use crate::config::ReplicaConfig;
-use crate::apply::divergence::{Divergence, StateMark};
-use crate::effect::{ApplyBatch, Effect, FetchPurpose, Outcome};
+use crate::apply::divergence::{DivergenceDetector, StateChecksum};
+use crate::effect::{ApplyBatch, Effect, FetchPurpose, ProposeResult};
 use crate::error::ReadError;
 use crate::hash::mix;
 use crate::input::{Input, Now, Ticket};
-use crate::wire::{ForwardAnswer, PeerMessage};
+use crate::wire::{ForwardResponse, PeerMessage};
 use crate::propose::pending::Proposals;
 use crate::read::pending::Reads;
-use crate::snapshot::transfer::{Ask, Fetcher, Supplier};
+use crate::snapshot::transfer::{ChunkRequest, SnapshotFetcher, SnapshotServer};
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::status::{ReplicaMetrics, ReplicaStatus};
 use crate::apply::timer::Timer;
@@ -57,12 +57,12 @@ pub struct Replica {
     pub(crate) apply: ApplyQueue,
     pub(crate) snapshot_policy: SnapshotPolicy,
     /// The snapshot that this node fetches from a peer.
-    pub(crate) fetcher: Fetcher,
+    pub(crate) fetcher: SnapshotFetcher,
     /// The tick at which this node last told the leader which snapshot it is fetching.
-    pub(crate) fetch_told_tick: u64,
+    pub(crate) fetch_reported_tick: u64,
     /// The snapshots that peers fetch from this node.
-    pub(crate) supplier: Supplier,
-    /// The ids of the proposals for which this node records a trace. `follow_traces` removes the ids of answered proposals.
+    pub(crate) snapshot_server: SnapshotServer,
+    /// The ids of the proposals for which this node records a trace. `update_traces` removes the ids of answered proposals.
     pub(crate) traced: Vec<u64>,
     /// The unfinished distributed traces of committed proposals. A trace stays here until it is passed to the runtime in `Effect::Traced`.
     pub(crate) committed_traces: Vec<CommittedTrace>,
@@ -71,11 +71,11 @@ pub struct Replica {
     /// The last known leader and its term.
     leader: Option<(NodeId, Term)>,
     /// A quorum of the members refuses the connections of this node, because it is no member any more.
-    is_refused: bool,
+    is_rejected: bool,
     /// Answers for peers. They are sent together at the end of the turn.
-    replies: BTreeMap<NodeId, Vec<(Ticket, ForwardAnswer)>>,
+    responses: BTreeMap<NodeId, Vec<(Ticket, ForwardResponse)>>,
     /// Compares the state hashes of this node with those of its peers, to detect diverged state machines.
-    divergence: Divergence,
+    divergence: DivergenceDetector,
     /// The feature level after the last applied entry. 0 if nothing was applied since the start.
     pub(crate) level: Level,
     /// The earliest tick for the next proposal to raise the feature level. The pause gives the previous proposal time to be applied.
@@ -88,7 +88,7 @@ pub struct Replica {
     /// because it had seen a newer start of this node.
     marked_for: u64,
     /// Unanswered requests of operators.
-    pub(crate) operators: Callers<ClusterCall>,
+    pub(crate) admin_requests: PendingRequests<AdminCall>,
     pub(crate) effects: Vec<Effect>,
     pub(crate) metrics: ReplicaMetrics,
 }
@@ -117,22 +117,22 @@ impl Replica {
             reads: Reads::default(),
             apply: ApplyQueue::new(raft.snapshot().index),
             snapshot_policy: SnapshotPolicy::default(),
-            fetcher: Fetcher::default(),
-            fetch_told_tick: 0,
-            supplier: Supplier::default(),
+            fetcher: SnapshotFetcher::default(),
+            fetch_reported_tick: 0,
+            snapshot_server: SnapshotServer::default(),
             traced: Vec::new(),
             committed_traces: Vec::new(),
             leading: None,
             leader: None,
-            is_refused: false,
-            replies: BTreeMap::new(),
-            divergence: Divergence::default(),
+            is_rejected: false,
+            responses: BTreeMap::new(),
+            divergence: DivergenceDetector::default(),
             level: Level::default(),
             level_not_before: 0,
             timer: Timer::default(),
             accepted_by: BTreeMap::new(),
             marked_for: 0,
-            operators: Callers::default(),
+            admin_requests: PendingRequests::default(),
             effects: Vec::new(),
             metrics: ReplicaMetrics::default(),
             raft,
@@ -161,24 +161,24 @@ impl Replica {
         self.raft.step(ready::Input::Clock { monotonic_us: now.monotonic_us });
     }
 
-    /// Processes one input. The peer messages `StatusRequest` and `StatusReply` are ignored, because the runtime handles them.
+    /// Processes one input. The peer messages `StatusRequest` and `StatusResponse` are ignored, because the runtime handles them.
     pub fn step(&mut self, input: Input) {
         match input {
             Input::Tick { elapsed } => self.on_tick(elapsed),
             Input::Received { from, message } => self.on_message(from, message),
-            Input::Propose { ticket, command, explain, patience_ticks } => {
-                self.on_propose(ticket, command, explain, patience_ticks);
+            Input::Propose { ticket, command, explain, timeout_ticks } => {
+                self.on_propose(ticket, command, explain, timeout_ticks);
             }
-            Input::Read { ticket } => self.on_read(Asker::Local(ticket)),
+            Input::Read { ticket } => self.on_read(Origin::Local(ticket)),
             Input::Persisted(number) => self.raft.step(ready::Input::Persisted(number)),
             Input::NoRoom { from } => self.raft.step(ready::Input::NoRoom { from }),
-            Input::Applied { through, forwarded, unknown_sessions, marks, level, wake_at_ms } => {
+            Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms } => {
                 assert!(level.includes(self.level), "the feature level never falls");
                 self.level = level;
                 self.timer.on_applied(through, wake_at_ms);
                 self.on_applied(through, forwarded, &unknown_sessions);
-                if !marks.is_empty() {
-                    self.on_marks(self.raft.node(), marks);
+                if !checksums.is_empty() {
+                    self.on_checksums(self.raft.node(), checksums);
                 }
             }
             Input::Fetched { purpose: FetchPurpose::Peer(peer), entries } => {
@@ -190,7 +190,7 @@ impl Replica {
             Input::Fetched { purpose: FetchPurpose::Apply, entries } => {
                 self.raft.step(ready::Input::ReadingBack(false));
                 if self.apply.on_fetched(entries.first().map(|entry| entry.id.index)) {
-                    self.hand(entries);
+                    self.dispatch_batch(entries);
                 }
             }
             Input::SnapshotTaken { name } => self.on_snapshot_taken(name),
@@ -203,15 +203,15 @@ impl Replica {
             }
             Input::Compacted { base } => self.raft.step(ready::Input::Compacted { base }),
             Input::ChunkRead { to, last, found } => self.on_chunk_read(to, last, found),
-            Input::ChunkStored { name, next, chunks, whole } => {
-                self.on_chunk_stored(name, next, chunks, whole);
+            Input::ChunkStored { name, next, chunks, meta } => {
+                self.on_chunk_stored(name, next, chunks, meta);
             }
-            Input::ChunkRefused => self.fetcher.fetch = None,
-            Input::ChunkNoRoom => {
+            Input::ChunkInvalid => self.fetcher.fetch = None,
+            Input::ChunkDiskFull => {
                 self.fetcher.fetch = None;
                 self.fetcher.not_before = self.tick + self.config.snapshot_retry_ticks;
             }
-            Input::Linked { peer, start } => {
+            Input::Connected { peer, start } => {
                 self.accepted_by.insert(peer, start);
                 self.raft.step(ready::Input::Dropped { peer });
                 self.raft.step(ready::Input::Accepted { by: peer });
@@ -219,35 +219,35 @@ impl Replica {
             }
             Input::PeerConnected { peer } => self.resend_if_leader(peer),
             Input::ConnectionRefused { peer } => self.raft.step(ready::Input::ConnectionRefused { peer }),
-            Input::OlderStart { peer, known } => self.on_older_start(peer, known),
+            Input::StaleStart { peer, known } => self.on_stale_start(peer, known),
             Input::Dropped { peer } => self.raft.step(ready::Input::Dropped { peer }),
             Input::Campaign => self.raft.step(ready::Input::Campaign),
-            Input::Cluster { ticket, request } => self.on_cluster(Asker::Local(ticket), request),
-            Input::ClusterUnsent { ticket } => self.queue_cluster_request(ticket.0, CallStage::Queued),
-            Input::Refused(is_refused) => self.is_refused = is_refused,
+            Input::Admin { ticket, request } => self.on_admin_request(Origin::Local(ticket), request),
+            Input::AdminUnsent { ticket } => self.requeue_admin_request(ticket.0, AdminStage::Queued),
+            Input::RejectedAsNonMember(is_rejected) => self.is_rejected = is_rejected,
         }
     }
 
     /// Ends a turn. Returns the effects that the runtime must carry out, in this order.
     pub fn drain(&mut self) -> Vec<Effect> {
-        self.notice_leader();
+        self.check_leader_change();
         self.send_proposals();
-        self.send_cluster_requests();
+        self.send_admin_requests();
         self.send_read_request();
         let ready = self.raft.ready();
-        self.carry_out(ready);
-        if !self.leads() {
-            self.retry_cut(self.raft.last().index);
+        self.handle_ready(ready);
+        if !self.is_leader() {
+            self.retry_truncated(self.raft.last().index);
         }
-        self.follow_traces();
+        self.update_traces();
         self.restore();
-        self.hand_over();
+        self.dispatch_committed();
         self.take_snapshot();
         self.serve_reads();
-        self.refuse_starved_reads();
-        self.move_chunks();
-        self.send_replies();
-        self.send_marks();
+        self.reject_starved_reads();
+        self.drive_transfers();
+        self.send_responses();
+        self.send_checksums();
         std::mem::take(&mut self.effects)
     }
 
@@ -256,7 +256,7 @@ impl Replica {
         let has_leader = self.raft.leader().is_some();
         let due = [
             self.proposals.callers.next_tick(has_leader),
-            self.operators.next_tick(has_leader),
+            self.admin_requests.next_tick(has_leader),
             self.reads.next_tick(self.tick),
             self.next_snapshot_tick(),
             self.next_wake_tick(),
@@ -275,7 +275,7 @@ impl Replica {
         ReplicaStatus {
             raft: self.raft.status(),
             apply_through: self.apply.through,
-            handed_through: self.apply.handed,
+            dispatched_through: self.apply.dispatched,
             applied_through: self.apply.applied,
             pending_len: self.proposals.len(),
             pending_bytes: self.proposals.bytes,
@@ -305,8 +305,8 @@ impl Replica {
     }
 
     /// The tick at which a refused request is tried again.
-    pub(crate) fn pause_until(&mut self) -> u64 {
-        let pause = self.config.retry_pause_ticks;
+    pub(crate) fn next_retry_tick(&mut self) -> u64 {
+        let pause = self.config.retry_delay_ticks;
         self.jitter = mix(self.jitter, pause);
         self.tick + pause + self.jitter % pause.saturating_add(1)
     }
@@ -319,22 +319,22 @@ impl Replica {
     /// Whether this node was removed from the cluster, according to its log or to the peers that refuse its connections. A removed leader still
     /// counts as a member until it has handed over.
     pub fn is_removed(&self) -> bool {
-        !self.leads() && (self.raft.was_removed() || self.is_refused)
+        !self.is_leader() && (self.raft.was_removed() || self.is_rejected)
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.role() == Role::Leader
     }
 
     /// Whether this node is the leader, and was elected before the current turn. Only then does it accept requests from peers: a request that arrives
     /// in the turn of the election cannot be meant for the new term.
     pub(crate) fn leads_since_last_turn(&self) -> bool {
-        self.leads() && self.leading == Some(self.raft.term())
+        self.is_leader() && self.leading == Some(self.raft.term())
     }
 
     /// Queues an answer for a peer. All answers of a turn go into one message.
-    pub(crate) fn reply(&mut self, peer: NodeId, ticket: Ticket, answer: ForwardAnswer) {
-        self.replies.entry(peer).or_default().push((ticket, answer));
+    pub(crate) fn respond(&mut self, peer: NodeId, ticket: Ticket, response: ForwardResponse) {
+        self.responses.entry(peer).or_default().push((ticket, response));
     }
 
     pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
@@ -350,7 +350,7 @@ impl Replica {
     ///    above `known`.
     ///
     /// Catching up with the leader clears the mark. So if step 2 always required the mark, the node could repeat step 1 forever.
-    fn on_older_start(&mut self, peer: NodeId, known: u64) {
+    fn on_stale_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_behind() && known <= self.marked_for;
         if accepted.is_some_and(|accepted| accepted > known) {
@@ -361,7 +361,7 @@ impl Replica {
         } else if accepted.is_some() {
             self.effects.push(Effect::Superseded { by: peer });
         } else {
-            self.effects.push(Effect::StartAbove { known });
+            self.effects.push(Effect::RaiseStartNumber { known });
         }
     }
 
@@ -369,23 +369,23 @@ impl Replica {
         self.tick += elapsed;
         self.raft.step(ready::Input::Tick { elapsed, wall_ms: self.now.wall_ms });
         self.expire_proposals();
-        self.expire_cluster_requests();
-        self.supplier.on_tick(elapsed, &self.config, self.tick);
+        self.expire_admin_requests();
+        self.snapshot_server.on_tick(elapsed, &self.config, self.tick);
         self.fetcher.on_tick(&self.config, self.tick);
         self.raise_level();
         self.wake_machine();
-        self.ask_stale_anew(false);
+        self.resend_read_requests(false);
         for read in self.reads.expire(self.tick) {
             let error = match self.raft.leader() {
                 None => ReadError::NoLeader { leader: self.last_leader() },
                 Some(_) => ReadError::TimedOut,
             };
-            self.refuse_read(read.asker, error);
+            self.reject_read(read.origin, error);
         }
     }
 
     fn on_message(&mut self, from: NodeId, message: PeerMessage) {
-        if let Some(reason) = self.refute(from, &message) {
+        if let Some(reason) = self.validate_message(from, &message) {
             self.effects.push(Effect::Fact(Fact::Ignored { from, reason }));
             return;
         }
@@ -395,18 +395,18 @@ impl Replica {
         match message {
             PeerMessage::Raft(envelope) => self.raft.step(ready::Input::Received(envelope)),
             PeerMessage::Forward { proposals } => self.on_forward(from, proposals),
-            PeerMessage::ForwardReply { answers } => {
-                for (ticket, answer) in answers {
-                    self.on_forward_answer(from, ticket.0, answer);
+            PeerMessage::ForwardResponses { responses } => {
+                for (ticket, response) in responses {
+                    self.on_forward_response(from, ticket.0, response);
                 }
             }
-            PeerMessage::ForwardRead { ticket } => self.on_read(Asker::Peer(from, ticket)),
-            PeerMessage::StateMarks { marks } => self.on_marks(from, marks),
-            PeerMessage::ClusterRequest { ticket, request } => {
-                self.on_cluster(Asker::Peer(from, ticket), request);
+            PeerMessage::ForwardRead { ticket } => self.on_read(Origin::Peer(from, ticket)),
+            PeerMessage::StateChecksums { checksums } => self.on_checksums(from, checksums),
+            PeerMessage::AdminRequest { ticket, request } => {
+                self.on_admin_request(Origin::Peer(from, ticket), request);
             }
-            PeerMessage::SnapshotAsk { last, chunk } => {
-                self.supplier.on_ask(Ask { to: from, last, chunk }, &self.config, self.tick);
+            PeerMessage::SnapshotChunkRequest { last, chunk } => {
+                self.snapshot_server.on_request(ChunkRequest { to: from, last, chunk }, &self.config, self.tick);
             }
             PeerMessage::SnapshotChunk { name, chunk, bytes } => {
                 for (chunk, bytes) in self.fetcher.on_chunk(from, name, chunk, bytes) {
@@ -416,11 +416,11 @@ impl Replica {
             }
             PeerMessage::SnapshotGone { last } => self.fetcher.on_gone(from, last),
             PeerMessage::SnapshotFetching { last } => {
-                self.supplier.on_fetching(from, last, self.tick);
+                self.snapshot_server.on_fetching(from, last, self.tick);
             }
             PeerMessage::StatusRequest { .. }
-            | PeerMessage::StatusReply { .. }
-            | PeerMessage::Introduction { .. } => {}
+            | PeerMessage::StatusResponse { .. }
+            | PeerMessage::MemberAddresses { .. } => {}
         }
     }
 
@@ -429,17 +429,17 @@ impl Replica {
     fn resend_if_leader(&mut self, peer: NodeId) {
         if self.raft.leader() == Some(peer) {
             self.send_to_new_leader();
-            self.ask_stale_anew(true);
+            self.resend_read_requests(true);
         }
     }
 
     /// Handles a change of the leadership since the last turn.
-    fn notice_leader(&mut self) {
-        let leading = self.leads().then(|| self.raft.term());
+    fn check_leader_change(&mut self) {
+        let leading = self.is_leader().then(|| self.raft.term());
         if self.leading != leading {
             self.leading = leading;
-            self.refuse_forwarded();
-            self.return_cluster_requests();
+            self.redirect_forwarded();
+            self.redirect_admin_requests();
             self.timer.wake = None;
         }
         // The same node may lead again in a later term. Requests that were sent in the earlier term may be lost, so they are sent again.
@@ -448,15 +448,15 @@ impl Replica {
             self.leader = leader;
             self.leader_overloaded_until = 0;
             self.send_to_new_leader();
-            self.tell_successor();
-            self.ask_stale_anew(true);
+            self.complete_transfers();
+            self.resend_read_requests(true);
             self.reads.not_before = 0;
         }
     }
 
     /// Turns the protocol's output into effects. Messages that need no durable write are sent before the write, so that the disks of the peers
     /// work in parallel with this one (thesis 10.2.1).
-    fn carry_out(&mut self, ready: Ready) {
+    fn handle_ready(&mut self, ready: Ready) {
         if !ready.send.is_empty() || ready.write.is_some() {
             self.effects.reserve(ready.send.len() + EFFECTS_SPARE_LEN);
         }
@@ -470,7 +470,7 @@ impl Replica {
             self.discard_snapshot();
         }
         for (from, last) in ready.offers {
-            if !self.apply.is_behind_snapshot() && self.fetcher.on_offer(from, last, self.tick) {
+            if !self.apply.is_installing_snapshot() && self.fetcher.on_offer(from, last, self.tick) {
                 self.metrics.snapshot_fetches += 1;
             }
         }
@@ -491,10 +491,10 @@ impl Replica {
             self.on_accepted(number, entry);
         }
         for (number, refusal) in ready.refused {
-            if self.reads.asked(number, self.raft.node()) {
+            if self.reads.was_sent_to(number, self.raft.node()) {
                 assert!(refusal != Refusal::TooLarge, "a read request has no size");
-                let not_before = self.pause_until();
-                self.on_read_refused(number, not_before);
+                let not_before = self.next_retry_tick();
+                self.on_read_rejected(number, not_before);
             } else {
                 self.on_refused(number, refusal);
             }
@@ -506,14 +506,14 @@ impl Replica {
             self.metrics.reads_by_lease += self.on_read_index(number, index, ready.read_ms);
         }
         for (number, end) in ready.ended {
-            self.on_cluster_end(number, end);
+            self.on_admin_finished(number, end);
         }
         self.apply.on_apply_through(ready.apply_through);
         for fact in ready.facts {
             if fact == Fact::Paused {
                 // The disk is full: compact the log up to the last snapshot now, and request a new snapshot to compact more.
                 self.snapshot_policy.on_full();
-                self.cut_log();
+                self.compact_log();
             }
             if let Fact::SteppedDown { reason, .. } = &fact {
                 *self.metrics.stepped_down.entry(reason).or_default() += 1;
@@ -523,11 +523,11 @@ impl Replica {
     }
 
     /// Hands committed entries to the applier until it has its maximum of batches.
-    fn hand_over(&mut self) {
+    fn dispatch_committed(&mut self) {
         while let Some((from, through)) = self.apply.next(&self.config) {
             let max_bytes = self.config.max_apply_batch_bytes;
             match self.raft.entries(from, through, max_bytes) {
-                Some(entries) => self.hand(entries),
+                Some(entries) => self.dispatch_batch(entries),
                 None => {
                     self.apply.on_fetching();
                     self.raft.step(ready::Input::ReadingBack(true));
@@ -539,69 +539,69 @@ impl Replica {
     }
 
     /// Hands one batch to the applier, together with the callers that wait for its entries.
-    fn hand(&mut self, entries: Vec<Entry>) {
+    fn dispatch_batch(&mut self, entries: Vec<Entry>) {
         let (first, last) = match (entries.first(), entries.last()) {
             (Some(first), Some(last)) => (first.id.index, last.id.index),
             _ => panic!("a batch for the applier holds at least one entry"),
         };
-        self.apply.on_handed(first, last, self.now.monotonic_us);
-        self.snapshot_policy.on_handed(&entries);
-        self.metrics.batches_handed += 1;
-        self.metrics.entries_handed += entries.len() as u64;
-        let mut waiting = Vec::with_capacity(self.waiters.len().min(entries.len()));
+        self.apply.on_dispatched(first, last, self.now.monotonic_us);
+        self.snapshot_policy.on_dispatched(&entries);
+        self.metrics.batches_dispatched += 1;
+        self.metrics.entries_dispatched += entries.len() as u64;
+        let mut waiters = Vec::with_capacity(self.waiters.len().min(entries.len()));
         while let Some(&(index, number)) = self.waiters.front().filter(|(index, _)| *index <= last) {
             self.waiters.pop_front();
             assert!(index >= first, "no batch skips an entry that a proposal waits for");
             let at = usize::try_from(index.0 - first.0).expect("a batch fits into memory");
-            waiting.extend(self.waiting(number, entries[at].id));
+            waiters.extend(self.take_waiter(number, entries[at].id));
         }
-        self.effects.push(Effect::Apply(ApplyBatch { entries, waiting }));
+        self.effects.push(Effect::Apply(ApplyBatch { entries, waiters }));
     }
 
-    fn on_applied(&mut self, through: Index, forwarded: Vec<(Ticket, Outcome)>, unknown_sessions: &[u128]) {
+    fn on_applied(&mut self, through: Index, forwarded: Vec<(Ticket, ProposeResult)>, unknown_sessions: &[u128]) {
         let us = self.now.monotonic_us.saturating_sub(self.apply.on_applied(through));
         self.metrics.apply_latency_us.observe(us);
         self.raft.step(ready::Input::Applied(through));
         for (ticket, outcome) in forwarded {
-            self.end(ticket.0, outcome, None);
+            self.complete(ticket.0, outcome, None);
         }
         if unknown_sessions.contains(&self.proposals.session.id) {
             self.proposals.session.replace();
         }
     }
 
-    fn on_marks(&mut self, from: NodeId, marks: Vec<StateMark>) {
+    fn on_checksums(&mut self, from: NodeId, checksums: Vec<StateChecksum>) {
         let (membership, node) = (self.raft.membership(), self.raft.node());
         // A peer that was down or lagging has missed this node's hashes, and would never learn that it has diverged.
-        let objections =
-            if from == node { Vec::new() } else { self.divergence.objections(node, from, &marks) };
-        if !objections.is_empty() {
-            self.send(from, PeerMessage::StateMarks { marks: objections });
+        let mismatches =
+            if from == node { Vec::new() } else { self.divergence.mismatches(node, from, &checksums) };
+        if !mismatches.is_empty() {
+            self.send(from, PeerMessage::StateChecksums { checksums: mismatches });
         }
-        self.effects.extend(self.divergence.on_marks(&membership, node, from, marks).map(Effect::Diverged));
+        self.effects.extend(self.divergence.on_checksums(&membership, node, from, checksums).map(Effect::Diverged));
     }
 
     /// Sends this node's new state hashes to all other members.
-    fn send_marks(&mut self) {
-        let Some(marks) = self.divergence.take_due(self.tick) else { return };
+    fn send_checksums(&mut self) {
+        let Some(checksums) = self.divergence.take_due(self.tick) else { return };
         let node = self.raft.node();
         for peer in self.raft.membership().members().into_iter().filter(|peer| *peer != node) {
-            self.send(peer, PeerMessage::StateMarks { marks: marks.clone() });
+            self.send(peer, PeerMessage::StateChecksums { checksums: checksums.clone() });
         }
     }
 
     /// Sends the queued answers to forwarded requests: one message to each peer, or several if the answers exceed `max_forward_bytes`.
-    fn send_replies(&mut self) {
-        for (peer, mut answers) in std::mem::take(&mut self.replies) {
-            while !answers.is_empty() {
+    fn send_responses(&mut self) {
+        for (peer, mut responses) in std::mem::take(&mut self.responses) {
+            while !responses.is_empty() {
                 let mut bytes = 0;
-                let last = answers.iter().position(|(_, answer)| {
-                    bytes += answer.bytes_len();
+                let last = responses.iter().position(|(_, response)| {
+                    bytes += response.bytes_len();
                     bytes >= self.config.max_forward_bytes
                 });
-                let rest = answers.split_off(last.map_or(answers.len(), |last| last + 1));
-                self.send(peer, PeerMessage::ForwardReply { answers });
-                answers = rest;
+                let rest = responses.split_off(last.map_or(responses.len(), |last| last + 1));
+                self.send(peer, PeerMessage::ForwardResponses { responses });
+                responses = rest;
             }
         }
     }

@@ -14,7 +14,7 @@ pub struct ReplicaStatus {
     /// Entries up to this index may be applied: they are committed, and durable on this node.
     pub apply_through: Index,
     /// Entries up to this index were handed to the applier.
-    pub handed_through: Index,
+    pub dispatched_through: Index,
     /// Entries up to this index were applied.
     pub applied_through: Index,
     /// Unanswered proposals of local callers.
@@ -43,17 +43,17 @@ pub struct ReplicaMetrics {
     /// Proposals of local callers whose entry was committed in this node's log and applied here.
     pub proposals_applied_here: u64,
     /// Proposals of local callers that this node forwarded, and whose reply came from the leader.
-    pub proposals_answered_by_peer: u64,
+    pub proposals_applied_by_leader: u64,
     /// Proposals of local callers that were refused because a queue or limit was full.
-    pub refused_overloaded: u64,
+    pub rejected_overloaded: u64,
     /// Proposals of local callers that were refused because the disk of this node is full.
-    pub refused_disk_full: u64,
+    pub rejected_disk_full: u64,
     /// Proposals of local callers that were never sent, because no leader was known.
-    pub refused_no_leader: u64,
+    pub rejected_no_leader: u64,
     /// Proposals of local callers that timed out, with an unknown outcome.
-    pub refused_timed_out: u64,
+    pub rejected_timed_out: u64,
     /// Proposals of local callers that were refused for a reason without its own counter, for example because the command was too large.
-    pub refused_other: u64,
+    pub rejected_other: u64,
     /// Retries of proposals after a refusal, a lost message, a change of the leadership or a replaced entry.
     pub proposals_retried: u64,
     /// Proposals sent to a leader. Each attempt counts.
@@ -67,11 +67,11 @@ pub struct ReplicaMetrics {
     /// Reads (local or forwarded by peers) for which this node confirmed its leadership with a round of heartbeats.
     pub reads_by_round: u64,
     /// The number of read requests from local callers that this node has refused.
-    pub reads_refused: u64,
+    pub reads_rejected: u64,
     /// Entries handed to the applier.
-    pub entries_handed: u64,
+    pub entries_dispatched: u64,
     /// Batches handed to the applier.
-    pub batches_handed: u64,
+    pub batches_dispatched: u64,
     /// How often this node lost the leadership, by reason.
     pub stepped_down: BTreeMap<&'static str, u64>,
     /// Snapshots that this node has taken, including the snapshot that it found on disk at startup.

@@ -170,7 +170,7 @@ async fn encrypt(stream: TcpStream, tls: Option<&Tls>, app: &App) -> Option<(Str
 async fn until_refused(tls: Option<Tls>, access: Access) {
     match (tls, access) {
         (Some(tls), Access::ByCertificate(Some(shown))) => {
-            let reason = tls.until_refused(&shown).await;
+            let reason = tls.until_invalid(&shown).await;
             tracing::info!(holder = %shown.holder, %reason, "closed the connection of a client");
         }
         (_, Access::Open | Access::ByCertificate(_)) => std::future::pending().await,

@@ -14,7 +14,7 @@ use quorate::ReadError;
 use quorate_api::access::{Grant, Role};
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{Hash, Principals, Registry};
-use quorate_tls::{Holder, Shown};
+use quorate_tls::{Holder, PeerCertificate};
 
 use crate::app::{App, within};
 use crate::call::read_path;
@@ -85,7 +85,7 @@ pub(crate) async fn authorize(
 /// Authenticates the caller. If the caller has a certificate but its roles cannot be read, the result holds the read error and a `Caller` with no roles.
 async fn identify(
     app: &App,
-    shown: Option<&Shown>,
+    shown: Option<&PeerCertificate>,
     headers: &HeaderMap,
 ) -> Result<(Caller, Option<ReadError>), Failure> {
     if let Some(token) = bearer_token(headers)? {

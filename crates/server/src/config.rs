@@ -321,7 +321,7 @@ impl ServerConfig {
     fn fill_from_certificate(&mut self, errors: &mut Vec<String>) {
         let checked = self.tls().and_then(|tls| {
             let Some(tls) = tls else { return Ok(()) };
-            if let Holder::Node(id) = tls.own().holder
+            if let Holder::Node(id) = tls.name().holder
                 && !self.origins.contains_key("node.id")
             {
                 self.node.id = id;

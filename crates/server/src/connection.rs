@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_tls::Shown;
+use quorate_tls::PeerCertificate;
 
 use crate::quota::{ClientId, Permit, Quota};
 
@@ -29,7 +29,7 @@ pub(crate) enum Access {
     /// The server has no certificates: all clients may do everything.
     Open,
     /// A client needs a valid certificate or a token, except on public routes such as the health checks `/livez` and `/readyz`.
-    ByCertificate(Option<Shown>),
+    ByCertificate(Option<PeerCertificate>),
 }
 
 /// The state of a connection.

@@ -157,7 +157,7 @@ fn leader_spans(traced: &ProposalTrace) -> Vec<Value> {
     };
     let leader = last.node;
     let at = |step: &Step| nanos(*received + Duration::from_micros(step.at_us));
-    let time = |wanted: &dyn Fn(&StepKind) -> bool| steps.iter().find(|step| wanted(&step.what)).map(at);
+    let time = |wanted: &dyn Fn(&StepKind) -> bool| steps.iter().find(|step| wanted(&step.kind)).map(at);
     let appended = time(&|what| matches!(what, StepKind::Appended { .. })).unwrap_or(nanos(*received));
     let committed = time(&|what| *what == StepKind::Committed).unwrap_or_else(|| appended.clone());
     let applied = time(&|what| *what == StepKind::Applied);
@@ -168,7 +168,7 @@ fn leader_spans(traced: &ProposalTrace) -> Vec<Value> {
         })
     };
     let entry = steps.iter().find_map(|step| {
-        let StepKind::Appended { entry } = step.what else { return None };
+        let StepKind::Appended { entry } = step.kind else { return None };
         Some(attribute("quorate.entry", entry.to_string()))
     });
     let attributes = entry.into_iter().chain(baggage(bag.as_deref())).collect();
@@ -179,7 +179,7 @@ fn leader_spans(traced: &ProposalTrace) -> Vec<Value> {
         spans.extend(random_id::<8>().map(|id| span(&id, &span_id, name, begin, end, attributes)));
     };
     for step in steps {
-        let StepKind::Acknowledged { by } = step.what else { continue };
+        let StepKind::Acknowledged { by } = step.kind else { continue };
         let name = if by == leader { "log write".to_owned() } else { format!("follower {by}") };
         add(&name, &appended, &at(step), by.to_string());
     }

@@ -21,7 +21,7 @@ pub(crate) fn steps(steps: Vec<Step>) -> Vec<ExplainStep> {
     let step = |step: Step| ExplainStep {
         node: step.node.get(),
         at_us: step.at_us,
-        step: match step.what {
+        step: match step.kind {
             StepKind::Accepted => outcome::StepKind::Accepted,
             StepKind::Forwarded { leader } => outcome::StepKind::Forwarded { leader: leader.get() },
             StepKind::Appended { entry } => {

@@ -2,7 +2,7 @@
 
 use quorate_raft::membership::ClusterRefusal;
 use quorate_raft::ready::Fact;
-use quorate_replica::admin::{ClusterError, ClusterOutcome};
+use quorate_replica::admin::{ClusterError, AdminResult};
 
 use crate::scene::Scene;
 
@@ -52,7 +52,7 @@ pub(crate) fn count_fact(scene: &mut Scene, fact: &Fact) {
 }
 
 /// An operator has requested a leadership transfer or a membership change. Returns the name of the counter that counts this `result`.
-pub(crate) fn describe_answer(is_transfer: bool, result: &ClusterOutcome) -> &'static str {
+pub(crate) fn describe_answer(is_transfer: bool, result: &AdminResult) -> &'static str {
     match result {
         Ok(_) if is_transfer => "transfer: another leads",
         Ok(_) => "members: changed",

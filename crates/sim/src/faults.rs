@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::membership::Change;
 use quorate_raft::types::NodeId;
-use quorate_replica::admin::ClusterRequest;
+use quorate_replica::admin::AdminRequest;
 
 use self::ambush::Ambush;
 use self::class::{CLASSES, Class};
@@ -216,7 +216,7 @@ impl Faults {
         let to = if self.rng.chance(500) { Some(self.pick(scene)) } else { None };
         let asked = if self.rng.chance(500) { target } else { anyone };
         let Some(member) = members.get_mut(&asked) else { return false };
-        let struck = member.on_cluster(scene, ClusterRequest::Transfer { to });
+        let struck = member.on_cluster(scene, AdminRequest::Transfer { to });
         // Test that a transfer ends the lease. With its incoming links cut, the old leader cannot learn of its successor,
         // so it would serve stale reads if it kept the lease.
         if scene.profile.limits.leases.drift_percent > 0 && self.rng.chance(500) {
@@ -296,7 +296,7 @@ impl Faults {
             _ => Change::Remove { node: target },
         };
         let asked = members.get_mut(&asked).expect("it was looked at just now");
-        asked.on_cluster(scene, ClusterRequest::Change(change))
+        asked.on_cluster(scene, AdminRequest::Change(change))
     }
 
     /// Creates a node with an empty disk and the next id, and schedules its start. The node is not a member yet.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_raft::status::{Role, Status};
 use quorate_raft::types::{ClusterId, Index, NodeId};
 use quorate_replica::apply::Applier;
-use quorate_replica::admin::ClusterRequest;
+use quorate_replica::admin::AdminRequest;
 use quorate_replica::input::{Input, Now};
 use quorate_replica::wire;
 use quorate_wal::{LogError, owner_of};
@@ -497,7 +497,7 @@ impl Member {
     }
 
     /// Delivers an operator's request for a leadership transfer or a membership change. Returns false if the node is down.
-    pub fn on_cluster(&mut self, scene: &mut Scene, request: ClusterRequest) -> bool {
+    pub fn on_cluster(&mut self, scene: &mut Scene, request: AdminRequest) -> bool {
         match &mut self.running {
             Some(running) => running.on_cluster(scene, request),
             None => return false,

@@ -101,18 +101,18 @@ impl MessageKind {
                 | Message::HeartbeatResponse { .. }
                 | Message::TimeoutNow { .. } => MessageKind::Heartbeat,
             },
-            PeerMessage::SnapshotAsk { .. }
+            PeerMessage::SnapshotChunkRequest { .. }
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::SnapshotFetching { .. } => MessageKind::Snapshot,
             PeerMessage::Forward { .. }
-            | PeerMessage::ForwardReply { .. }
+            | PeerMessage::ForwardResponses { .. }
             | PeerMessage::ForwardRead { .. }
-            | PeerMessage::StateMarks { .. }
+            | PeerMessage::StateChecksums { .. }
             | PeerMessage::StatusRequest { .. }
-            | PeerMessage::StatusReply { .. }
-            | PeerMessage::ClusterRequest { .. }
-            | PeerMessage::Introduction { .. } => MessageKind::Forward,
+            | PeerMessage::StatusResponse { .. }
+            | PeerMessage::AdminRequest { .. }
+            | PeerMessage::MemberAddresses { .. } => MessageKind::Forward,
         }
     }
 }

@@ -61,7 +61,7 @@ pub enum ResponseKind {
     /// The node is down, or refused a read. The request had no effect.
     Refused,
     /// The outcome of a command.
-    Proposed(effect::Outcome),
+    Proposed(effect::ProposeResult),
     /// The result of a read.
     Read {
         /// The index of the last entry that the state machine had applied when it served the read.

@@ -12,8 +12,8 @@ use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_replica::apply::Applier;
-use quorate_replica::admin::ClusterRequest;
-use quorate_replica::apply::Difference;
+use quorate_replica::admin::AdminRequest;
+use quorate_replica::apply::Divergence;
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::wire;
@@ -272,7 +272,7 @@ impl Running {
         let ticket = Ticket(self.ticket_last);
         let input = match &request.kind {
             RequestKind::Propose(command) => {
-                Input::Propose { ticket, command: command.clone(), explain: false, patience_ticks: None }
+                Input::Propose { ticket, command: command.clone(), explain: false, timeout_ticks: None }
             }
             RequestKind::Read { .. } => Input::Read { ticket },
         };
@@ -281,12 +281,12 @@ impl Running {
     }
 
     /// Assigns a ticket to an operator's request, and puts the request into the node's inbox.
-    pub(crate) fn on_cluster(&mut self, scene: &mut Scene, request: ClusterRequest) {
+    pub(crate) fn on_cluster(&mut self, scene: &mut Scene, request: AdminRequest) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
-        let is_transfer = matches!(request, ClusterRequest::Transfer { .. });
+        let is_transfer = matches!(request, AdminRequest::Transfer { .. });
         self.cluster_tickets.insert(ticket, is_transfer);
-        self.take(scene, Input::Cluster { ticket, request });
+        self.take(scene, Input::Admin { ticket, request });
     }
 
     /// Runs one turn: gives the queued inputs to the replica, runs the checks, and executes the effects.
@@ -436,20 +436,20 @@ impl Running {
             }
             Effect::StoreChunk { chunk, bytes } => self.store_chunk(scene, Some((chunk, bytes))),
             Effect::DiscardSnapshot => self.store_chunk(scene, None),
-            Effect::Answer { ticket, answered } => {
+            Effect::Respond { ticket, response: answered } => {
                 self.respond(scene, ticket, ResponseKind::Proposed(answered.outcome));
             }
-            Effect::RefuseRead { ticket, .. } => self.respond(scene, ticket, ResponseKind::Refused),
-            Effect::Diverged(Difference { index, from, outvoted }) => {
+            Effect::RejectRead { ticket, .. } => self.respond(scene, ticket, ResponseKind::Refused),
+            Effect::Diverged(Divergence { index, from, outvoted }) => {
                 self.note_difference(scene, index, &from, outvoted)?;
             }
-            Effect::AnswerCluster { ticket, result } => {
+            Effect::RespondAdmin { ticket, result } => {
                 let is_transfer = self.cluster_tickets.remove(&ticket);
                 let is_transfer = is_transfer.expect("each ticket is answered exactly once");
                 scene.line(node, || format!("{ticket:?}: {result:?}"));
                 scene.count(describe_answer(is_transfer, &result));
             }
-            Effect::StartAbove { known } => {
+            Effect::RaiseStartNumber { known } => {
                 // Reconnect with a start number above the number that the peer knows. If storing it fails, the peer will refuse the node again.
                 if self.identity.start_above(known, scene.delays.next_u64()).is_ok() {
                     self.connect(scene);
@@ -584,7 +584,7 @@ impl Running {
         }
         self.observed_seen = state.observed_len();
         self.compare_guest(scene)?;
-        for answer in applied.answers {
+        for answer in applied.responses {
             self.respond(scene, answer.ticket, ResponseKind::Proposed(answer.outcome));
         }
         self.take(scene, applied.report);

@@ -183,7 +183,7 @@ impl Running {
         let read = SnapshotFile::open(&self.disk, &options, last).and_then(|file| {
             let Some(file) = file else { return Ok(Chunk::Gone) };
             let name = file.name();
-            Ok(file.chunk(chunk)?.map_or(Chunk::Gone, |bytes| Chunk::Here { name, chunk, bytes }))
+            Ok(file.chunk(chunk)?.map_or(Chunk::Gone, |bytes| Chunk::Found { name, chunk, bytes }))
         });
         let found = match read {
             Ok(found) => found,
@@ -232,13 +232,13 @@ impl Running {
             }
             Err(LogError::Corrupt { .. }) => {
                 scene.count("fetched snapshot was not what it promised");
-                self.take(scene, Input::ChunkRefused);
+                self.take(scene, Input::ChunkInvalid);
                 Stopped::No
             }
             Err(LogError::Full { .. }) => {
                 scene.count("no room for a chunk of a snapshot");
                 self.snapshots.incoming = None;
-                self.take(scene, Input::ChunkNoRoom);
+                self.take(scene, Input::ChunkDiskFull);
                 Stopped::No
             }
             Err(LogError::LevelTooNew(too_new)) => {
@@ -259,9 +259,9 @@ impl Running {
             }
             self.snapshots.incoming = Some(begun);
         } else {
-            let Some(arriving) = &mut self.snapshots.incoming else { return Ok(Input::ChunkRefused) };
+            let Some(arriving) = &mut self.snapshots.incoming else { return Ok(Input::ChunkInvalid) };
             if !arriving.take(chunk, bytes)? {
-                return Ok(Input::ChunkRefused);
+                return Ok(Input::ChunkInvalid);
             }
         }
         let arriving = self.snapshots.incoming.take().expect("a chunk belongs to a snapshot that has begun");
@@ -272,7 +272,7 @@ impl Running {
             self.snapshots.incoming = Some(arriving);
             None
         };
-        Ok(Input::ChunkStored { name, next, chunks, whole })
+        Ok(Input::ChunkStored { name, next, chunks, meta: whole })
     }
 
     /// The disk failed: the node stops.

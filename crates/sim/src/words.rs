@@ -5,7 +5,7 @@ use std::any::Any;
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::ready::Write;
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::golden::wire;
 
@@ -17,35 +17,35 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
             (wire::kind(&envelope.message), format!("{} {what}", envelope.term))
         }
         PeerMessage::Forward { proposals } => ("forward", format!("{} proposals", proposals.len())),
-        PeerMessage::ForwardReply { answers } => (
+        PeerMessage::ForwardResponses { responses: answers } => (
             "forward-reply",
             answers.iter().map(|(_, answer)| outcome(answer)).collect::<Vec<_>>().join(", "),
         ),
         PeerMessage::ForwardRead { ticket } => ("read", format!("question {}", ticket.0 % TICKETS_TOLD)),
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
-        PeerMessage::StatusReply { .. } => ("status-reply", String::new()),
-        PeerMessage::ClusterRequest { request, .. } => ("cluster", format!("{request:?}")),
-        PeerMessage::SnapshotAsk { last, chunk } => ("snapshot-ask", format!("up to {last}, chunk {chunk}")),
+        PeerMessage::StatusResponse { .. } => ("status-reply", String::new()),
+        PeerMessage::AdminRequest { request, .. } => ("cluster", format!("{request:?}")),
+        PeerMessage::SnapshotChunkRequest { last, chunk } => ("snapshot-ask", format!("up to {last}, chunk {chunk}")),
         PeerMessage::SnapshotChunk { name, chunk, bytes } => {
             ("snapshot-chunk", format!("up to {}, chunk {chunk}, {} bytes", name.last, bytes.len()))
         }
         PeerMessage::SnapshotGone { last } => ("snapshot-gone", format!("up to {last}")),
         PeerMessage::SnapshotFetching { last } => ("snapshot-fetching", format!("up to {last}")),
-        PeerMessage::Introduction { members } => ("introduction", format!("{} members", members.len())),
-        PeerMessage::StateMarks { marks } => ("state-marks", format!("{} marks", marks.len())),
+        PeerMessage::MemberAddresses { members } => ("introduction", format!("{} members", members.len())),
+        PeerMessage::StateChecksums { checksums: marks } => ("state-marks", format!("{} marks", marks.len())),
     }
 }
 
-fn outcome(answer: &ForwardAnswer) -> String {
+fn outcome(answer: &ForwardResponse) -> String {
     match answer {
-        ForwardAnswer::Answered(answered) => match &answered.outcome {
+        ForwardResponse::Proposal(answered) => match &answered.outcome {
             Ok(_) => "answered".into(),
             Err(error) => format!("refused: {error}"),
         },
-        ForwardAnswer::ReadIndex { index, .. } => format!("apply ..{index} first"),
-        ForwardAnswer::Cluster(result) => format!("{result:?}"),
-        ForwardAnswer::NotLeader => "not the leader, outcome unknown".into(),
-        ForwardAnswer::Overloaded => "overloaded".into(),
+        ForwardResponse::ReadIndex { index, .. } => format!("apply ..{index} first"),
+        ForwardResponse::Admin(result) => format!("{result:?}"),
+        ForwardResponse::NotLeader => "not the leader, outcome unknown".into(),
+        ForwardResponse::Overloaded => "overloaded".into(),
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{Index, NodeId};
-use quorate_replica::admin::ClusterRequest;
+use quorate_replica::admin::AdminRequest;
 
 use crate::check::Violation;
 use crate::check::guests::Guests;
@@ -348,7 +348,7 @@ impl World {
         if let Some(leader) = leader.filter(|_| all_run && scene.is_faulty()) {
             let leaders = scene.checks.leaders();
             scene.checks.calm.on_transfer(scene.now_us, leaders);
-            leader.on_cluster(scene, ClusterRequest::Transfer { to: None });
+            leader.on_cluster(scene, AdminRequest::Transfer { to: None });
         }
     }
 

@@ -19,7 +19,7 @@ use rustls::{
 
 use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
-use crate::tls::Shown;
+use crate::tls::PeerCertificate;
 
 /// Why a directory of certificates cannot be used, with advice for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -29,16 +29,16 @@ pub struct TlsError(pub(crate) String);
 /// The contents of `ca.crt`, and of `tls.crt` and `tls.key` if they exist.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Files {
-    authority: Vec<u8>,
+    ca: Vec<u8>,
     own: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 /// The TLS configurations of a node, built from its certificate files.
-pub(crate) struct Loaded {
+pub(crate) struct NodeConfigs {
     pub(crate) files: Files,
     pub(crate) own: Name,
     pub(crate) expiry: Expiry,
-    pub(crate) authority: Arc<Authority>,
+    pub(crate) trust: Arc<TrustStore>,
     /// The TLS configuration for connections from other nodes.
     pub(crate) from_nodes: Arc<ServerConfig>,
     /// The TLS configuration for connections to other nodes.
@@ -51,7 +51,7 @@ pub(crate) struct Loaded {
 
 /// The certificate authority that signs all certificates of the cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Authority {
+pub(crate) struct TrustStore {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
     clients: Arc<dyn ClientCertVerifier>,
@@ -60,24 +60,24 @@ pub(crate) struct Authority {
 impl Files {
     /// Reads `ca.crt`, `tls.crt` and `tls.key` from `directory`. A client needs only `ca.crt`.
     pub(crate) fn read(directory: &Path) -> Result<Files, TlsError> {
-        let authority = read(&directory.join(CA_FILE))?;
+        let ca = read(&directory.join(CA_FILE))?;
         let (certificate, key) = (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
         let has_own = certificate.exists() || key.exists();
         let own = if has_own { Some((read(&certificate)?, read(&key)?)) } else { None };
-        Ok(Files { authority, own })
+        Ok(Files { ca, own })
     }
 }
 
 /// Reads a small file.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let wrong = |what: String| {
+    let invalid = |what: String| {
         TlsError(format!("{}: {what}; `quorate cert` makes the files of a TLS directory", path.display()))
     };
-    let file = std::fs::File::open(path).map_err(|error| wrong(error.to_string()))?;
+    let file = std::fs::File::open(path).map_err(|error| invalid(error.to_string()))?;
     let mut bytes = Vec::new();
-    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| wrong(error.to_string()))?;
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| invalid(error.to_string()))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(wrong(format!("it has more than {MAX_FILE_BYTES} bytes")));
+        return Err(invalid(format!("it has more than {MAX_FILE_BYTES} bytes")));
     }
     Ok(bytes)
 }
@@ -160,96 +160,96 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn client_config(directory: &Path) -> Result<ClientConfig, TlsError> {
     let files = Files::read(directory)?;
-    let authority = Authority::new(&files.authority)?;
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&authority.provider))
+    let trust = TrustStore::new(&files.ca)?;
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&trust.provider))
         .with_safe_default_protocol_versions()
-        .map_err(unfit)?
-        .with_root_certificates(Arc::clone(&authority.roots));
+        .map_err(config_error)?
+        .with_root_certificates(Arc::clone(&trust.roots));
     match files.own {
         None => Ok(builder.with_no_client_auth()),
         Some((chain, key)) => {
             let chain = certificates(&chain, CERTIFICATE_FILE)?;
-            name_in(&chain).map_err(|why| unusable(&why))?;
+            name_in(&chain).map_err(|why| certificate_error(&why))?;
             // The node decides about issuer and validity: its CAs and its clock may differ from ours.
-            if let Err(error) = authority.check_client(&chain, UnixTime::now())
+            if let Err(error) = trust.check_client(&chain, UnixTime::now())
                 && let Error::InvalidCertificate(
                     CertificateError::InvalidPurposeContext { .. }
                     | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
                     | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
                 ) = error
             {
-                return Err(unusable(&in_words(&error)));
+                return Err(certificate_error(&describe(&error)));
             }
-            builder.with_client_auth_cert(chain, own_key(&key)?).map_err(unfit)
+            builder.with_client_auth_cert(chain, own_key(&key)?).map_err(config_error)
         }
     }
 }
 
-fn unusable(why: &str) -> TlsError {
+fn certificate_error(why: &str) -> TlsError {
     TlsError(format!("{CERTIFICATE_FILE}: {why}"))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn unfit(error: Error) -> TlsError {
+fn config_error(error: Error) -> TlsError {
     if matches!(error, Error::InconsistentKeys(_)) {
         return TlsError(format!("{KEY_FILE} does not belong to {CERTIFICATE_FILE}"));
     }
-    TlsError(format!("{CERTIFICATE_FILE} and {KEY_FILE} cannot be used: {}", in_words(&error)))
+    TlsError(format!("{CERTIFICATE_FILE} and {KEY_FILE} cannot be used: {}", describe(&error)))
 }
 
-impl Loaded {
+impl NodeConfigs {
     /// Validates the certificate files of a node, and builds its TLS configurations.
-    pub(crate) fn new(files: Files) -> Result<Loaded, TlsError> {
+    pub(crate) fn new(files: Files) -> Result<NodeConfigs, TlsError> {
         let Some((chain, key)) = &files.own else {
             return Err(TlsError(format!(
                 "a node needs {CERTIFICATE_FILE} and {KEY_FILE} beside {CA_FILE}; `quorate cert node` makes them"
             )));
         };
-        let authority = Arc::new(Authority::new(&files.authority)?);
+        let trust = Arc::new(TrustStore::new(&files.ca)?);
         let own_chain = certificates(chain, CERTIFICATE_FILE)?;
         if let Ok(Name { holder: holder @ Holder::Client(_), .. }) = name_in(&own_chain) {
             return Err(TlsError(format!(
                 "{CERTIFICATE_FILE} is for {holder}, and a node needs its own: give it the directory that `quorate cert node` makes"
             )));
         }
-        let own = name_in(&own_chain).map_err(|why| unusable(&why))?;
+        let own = name_in(&own_chain).map_err(|why| certificate_error(&why))?;
         // A node is the TLS server on some peer connections and the TLS client on others.
         let now = UnixTime::now();
         let checked =
-            authority.check_server(&own_chain, now).and_then(|()| authority.check_client(&own_chain, now));
-        checked.map_err(|error| unusable(&in_words(&error)))?;
+            trust.check_server(&own_chain, now).and_then(|()| trust.check_client(&own_chain, now));
+        checked.map_err(|error| certificate_error(&describe(&error)))?;
         let own_key = own_key(key)?;
-        let provider = || Arc::clone(&authority.provider);
+        let provider = || Arc::clone(&trust.provider);
         let server = |versions, verifier| {
             let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
-            let builder = builder.map_err(unfit)?.with_client_cert_verifier(verifier);
-            builder.with_single_cert(own_chain.clone(), own_key.clone_key()).map_err(unfit)
+            let builder = builder.map_err(config_error)?.with_client_cert_verifier(verifier);
+            builder.with_single_cert(own_chain.clone(), own_key.clone_key()).map_err(config_error)
         };
         let client = |verifier: Arc<dyn ServerCertVerifier>| {
             let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(TLS13_ONLY);
-            let builder = builder.map_err(unfit)?.dangerous().with_custom_certificate_verifier(verifier);
-            builder.with_client_auth_cert(own_chain.clone(), own_key.clone_key()).map_err(unfit)
+            let builder = builder.map_err(config_error)?.dangerous().with_custom_certificate_verifier(verifier);
+            builder.with_client_auth_cert(own_chain.clone(), own_key.clone_key()).map_err(config_error)
         };
-        let api = Arc::new(ApiVerifier { authority: Arc::clone(&authority), domain: own.domain.clone() });
+        let api = Arc::new(ApiVerifier { trust: Arc::clone(&trust), domain: own.domain.clone() });
         let mut from_clients = server(rustls::ALL_VERSIONS, Arc::clone(&api) as _)?;
         from_clients.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let mut to_nodes = client(Arc::clone(&authority) as _)?;
+        let mut to_nodes = client(Arc::clone(&trust) as _)?;
         to_nodes.enable_sni = false;
-        Ok(Loaded {
-            expiry: authority.expiry(&own_chain, &certificates(&files.authority, CA_FILE)?, now),
-            from_nodes: Arc::new(server(TLS13_ONLY, Arc::clone(&authority.clients))?),
+        Ok(NodeConfigs {
+            expiry: trust.expiry(&own_chain, &certificates(&files.ca, CA_FILE)?, now),
+            from_nodes: Arc::new(server(TLS13_ONLY, Arc::clone(&trust.clients))?),
             to_nodes: Arc::new(to_nodes),
             to_node_apis: ClientTls(Arc::new(client(api)?)),
             from_clients: Arc::new(from_clients),
             files,
             own,
-            authority,
+            trust,
         })
     }
 }
 
-impl Authority {
-    fn new(file: &[u8]) -> Result<Authority, TlsError> {
+impl TrustStore {
+    fn new(file: &[u8]) -> Result<TrustStore, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(file, CA_FILE)? {
             roots.add(certificate).map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;
@@ -257,7 +257,7 @@ impl Authority {
         let (roots, provider) = (Arc::new(roots), provider());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let clients = clients.build().map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;
-        Ok(Authority { roots, provider, clients })
+        Ok(TrustStore { roots, provider, clients })
     }
 
     /// Checks that a server's certificate is signed by this certificate authority and is valid at the time `now`.
@@ -275,25 +275,25 @@ impl Authority {
     }
 }
 
-impl Authority {
+impl TrustStore {
     /// When `chain` expires. During a CA rotation `roots` holds several CAs; only those that have
     /// signed the chain count.
     fn expiry(&self, chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>], now: UnixTime) -> Expiry {
         let issuers = roots.iter().filter(|root| {
             let mut alone = RootCertStore::empty();
             alone.add((*root).clone()).is_ok()
-                && Authority { roots: Arc::new(alone), ..self.clone() }.check_server(chain, now).is_ok()
+                && TrustStore { roots: Arc::new(alone), ..self.clone() }.check_server(chain, now).is_ok()
         });
         Expiry::of(chain, issuers)
     }
 
     /// Checks that the certificate from an earlier handshake would still be accepted now.
-    pub(crate) fn check(&self, shown: &Shown) -> Result<(), Error> {
+    pub(crate) fn check(&self, certificate: &PeerCertificate) -> Result<(), Error> {
         let now = UnixTime::now();
-        if shown.by_server {
-            self.check_server(&shown.chain, now)
+        if certificate.by_server {
+            self.check_server(&certificate.chain, now)
         } else {
-            self.check_client(&shown.chain, now)
+            self.check_client(&certificate.chain, now)
         }
     }
 }
@@ -323,7 +323,7 @@ pub(crate) fn holder_in(chain: &[CertificateDer<'_>], domain: &str) -> Result<Ho
 /// handshake sends the other side an alert, so it knows that no request was read.
 #[derive(Debug)]
 struct ApiVerifier {
-    authority: Arc<Authority>,
+    trust: Arc<TrustStore>,
     domain: String,
 }
 
@@ -338,7 +338,7 @@ impl ClientCertVerifier for ApiVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.authority.clients.root_hint_subjects()
+        self.trust.clients.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -347,7 +347,7 @@ impl ClientCertVerifier for ApiVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.authority.clients.verify_client_cert(own, others, now)?;
+        let verified = self.trust.clients.verify_client_cert(own, others, now)?;
         holder_in(std::slice::from_ref(own), &self.domain).map(|_| verified).map_err(rejected)
     }
 
@@ -357,7 +357,7 @@ impl ClientCertVerifier for ApiVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authority.verify_tls12_signature(message, certificate, signature)
+        self.trust.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -366,11 +366,11 @@ impl ClientCertVerifier for ApiVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authority.verify_tls13_signature(message, certificate, signature)
+        self.trust.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.authority.supported_verify_schemes()
+        self.trust.supported_verify_schemes()
     }
 }
 
@@ -384,7 +384,7 @@ impl ServerCertVerifier for ApiVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.authority.verify_server_cert(own, others, address, ocsp, now)?;
+        let verified = self.trust.verify_server_cert(own, others, address, ocsp, now)?;
         match holder_in(std::slice::from_ref(own), &self.domain).map_err(rejected)? {
             Holder::Node(_) => Ok(verified),
             client @ Holder::Client(_) => {
@@ -399,7 +399,7 @@ impl ServerCertVerifier for ApiVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authority.verify_tls12_signature(message, certificate, signature)
+        self.trust.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -408,17 +408,17 @@ impl ServerCertVerifier for ApiVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authority.verify_tls13_signature(message, certificate, signature)
+        self.trust.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.authority.supported_verify_schemes()
+        self.trust.supported_verify_schemes()
     }
 }
 
 /// Verifies that the cluster's certificate authority has signed the certificate of a node. The host name is not checked, because
 /// a node may move. The caller checks the node id in the certificate instead.
-impl ServerCertVerifier for Authority {
+impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -493,7 +493,7 @@ pub fn tls_failure(error: &(dyn std::error::Error + 'static)) -> Option<TlsFailu
                         | Alert::DecryptError
                 )
             );
-            return Some(TlsFailure { reason: in_words(found), refused });
+            return Some(TlsFailure { reason: describe(found), refused });
         }
         // `io::Error::source` skips the wrapped error and returns that error's source. `get_ref` returns the wrapped error itself.
         let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
@@ -504,10 +504,10 @@ pub fn tls_failure(error: &(dyn std::error::Error + 'static)) -> Option<TlsFailu
 
 /// Turns a TLS error into a message for the user, with advice where possible.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library may add variants")]
-pub(crate) fn in_words(error: &Error) -> String {
-    use rustls::CertificateError as Wrong;
-    let wrong = match error {
-        Error::InvalidCertificate(wrong) => wrong,
+pub(crate) fn describe(error: &Error) -> String {
+    use rustls::CertificateError as Invalid;
+    let invalid = match error {
+        Error::InvalidCertificate(invalid) => invalid,
         Error::InvalidMessage(_) => return "the other side does not use TLS".into(),
         Error::AlertReceived(alert) => {
             let hint = alert_hint(*alert);
@@ -516,29 +516,29 @@ pub(crate) fn in_words(error: &Error) -> String {
         Error::NoCertificatesPresented => return "the other side shows no certificate".into(),
         other => return other.to_string(),
     };
-    match wrong {
-        Wrong::Expired | Wrong::ExpiredContext { .. } => {
+    match invalid {
+        Invalid::Expired | Invalid::ExpiredContext { .. } => {
             "the certificate has expired; `quorate cert` makes a new one".into()
         }
-        Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => {
+        Invalid::NotValidYet | Invalid::NotValidYetContext { .. } => {
             "the certificate is not valid yet; check the clocks of both machines".into()
         }
         // `BadSignature` occurs if another authority with the same name has signed the certificate.
-        Wrong::UnknownIssuer | Wrong::BadSignature => {
+        Invalid::UnknownIssuer | Invalid::BadSignature => {
             format!("the authority in {CA_FILE} has not signed the certificate")
         }
-        Wrong::InvalidPurposeContext { required, .. } => {
+        Invalid::InvalidPurposeContext { required, .. } => {
             let is_client = *required == rustls::ExtendedKeyPurpose::ClientAuth;
             let usage = if is_client { "clientAuth" } else { "serverAuth" };
             format!(
                 "the certificate lacks the extended key usage {usage}: a client needs clientAuth, a node also serverAuth"
             )
         }
-        Wrong::UnsupportedSignatureAlgorithmContext { .. }
-        | Wrong::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
+        Invalid::UnsupportedSignatureAlgorithmContext { .. }
+        | Invalid::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
             "the certificate is signed with an unsupported algorithm: the CA must use {KEY_TYPES}, and SHA-256 or SHA-384"
         ),
-        Wrong::Other(OtherError(other)) => {
+        Invalid::Other(OtherError(other)) => {
             other.downcast_ref().map_or_else(|| other.to_string(), webpki_problem)
         }
         other => format!("invalid certificate: {other}"),

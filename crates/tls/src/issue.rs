@@ -17,22 +17,22 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use crate::directory::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
-use crate::name::{Holder, Name, SCHEME, is_plain};
+use crate::name::{Holder, Name, SCHEME, is_valid_label};
 
 /// The certificate authority of a cluster. Its directory holds `ca.crt` and `ca.key`. Do not copy `ca.key` to the nodes.
-pub struct Authority {
+pub struct CertificateAuthority {
     domain: String,
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Makes a new authority, and writes `ca.crt` and `ca.key` into `directory`.
     ///
     /// # Errors
     /// If the directory has an authority already, or cannot be written.
-    pub fn create(directory: &Path, domain: &str) -> Result<Authority, TlsError> {
-        if !is_plain(domain) {
+    pub fn create(directory: &Path, domain: &str) -> Result<CertificateAuthority, TlsError> {
+        if !is_valid_label(domain) {
             return Err(TlsError(format!(
                 "{domain:?} is not a valid domain: use up to 64 letters, digits, `.`, `-` and `_`"
             )));
@@ -47,19 +47,19 @@ impl Authority {
             )));
         }
         let key = new_key()?;
-        let params = authority_params(domain)?;
+        let params = ca_params(domain)?;
         let certificate = params.self_signed(&key).map_err(failed)?.pem();
         make_directory(directory)?;
         write(&directory.join(CA_FILE), &certificate, 0o644)?;
         write(&directory.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
-        Ok(Authority { domain: domain.to_owned(), certificate, issuer: Issuer::new(params, key) })
+        Ok(CertificateAuthority { domain: domain.to_owned(), certificate, issuer: Issuer::new(params, key) })
     }
 
     /// Loads the certificate authority from `ca.crt` and `ca.key` in `directory`.
     ///
     /// # Errors
     /// If the directory holds no valid authority.
-    pub fn open(directory: &Path) -> Result<Authority, TlsError> {
+    pub fn open(directory: &Path) -> Result<CertificateAuthority, TlsError> {
         let read = |name: &str| {
             fs::read_to_string(directory.join(name)).map_err(|error| {
                 let path = directory.join(name);
@@ -75,8 +75,8 @@ impl Authority {
             TlsError(format!("{} was not made by `quorate cert init`", directory.join(CA_FILE).display()))
         })?;
         let key = KeyPair::from_pem(&key).map_err(failed)?;
-        let issuer = Issuer::new(authority_params(&domain)?, key);
-        Ok(Authority { domain, certificate, issuer })
+        let issuer = Issuer::new(ca_params(&domain)?, key);
+        Ok(CertificateAuthority { domain, certificate, issuer })
     }
 
     /// Makes a certificate and writes it into `directory`, with its key and the certificate of the authority. Earlier files are
@@ -129,19 +129,19 @@ fn new_key() -> Result<KeyPair, TlsError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
 
-fn authority_params(domain: &str) -> Result<CertificateParams, TlsError> {
+fn ca_params(domain: &str) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, format!("Quorate authority of {domain}"));
     params.subject_alt_names.push(uri(&format!("{SCHEME}{domain}"))?);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let valid = from_now(AUTHORITY_VALID_FOR);
+    let valid = valid_for(CA_LIFETIME);
     (params.not_before, params.not_after) = ((*valid.start()).into(), (*valid.end()).into());
     Ok(params)
 }
 
 /// A validity period that ends `time` from now. It starts one day ago, because the clocks of the machines may differ.
-pub fn from_now(time: Duration) -> RangeInclusive<SystemTime> {
+pub fn valid_for(time: Duration) -> RangeInclusive<SystemTime> {
     SystemTime::now() - DAY..=SystemTime::now() + time
 }
 
@@ -181,4 +181,4 @@ fn failed(error: rcgen::Error) -> TlsError {
 /// The private key of the authority.
 const CA_KEY_FILE: &str = "ca.key";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
-const AUTHORITY_VALID_FOR: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
+const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);

@@ -28,4 +28,4 @@ pub use directory::{ClientTls, TlsError, TlsFailure, tls_failure};
 pub use expiry::Expiry;
 pub use name::{Holder, Name};
 pub use stream::Stream;
-pub use tls::{Shown, Tls};
+pub use tls::{PeerCertificate, Tls};

@@ -27,11 +27,11 @@ impl Name {
         let (domain, kind, holder) = (parts.next()?, parts.next()?, parts.next()?);
         let holder = match kind {
             "node" => Holder::Node(holder.parse().ok().filter(|id| *id > 0)?),
-            "client" if is_plain(holder) => Holder::Client(holder.to_owned()),
+            "client" if is_valid_label(holder) => Holder::Client(holder.to_owned()),
             _ => return None,
         };
-        let is_whole = is_plain(domain) && parts.next().is_none();
-        is_whole.then(|| Name { domain: domain.to_owned(), holder })
+        let is_valid = is_valid_label(domain) && parts.next().is_none();
+        is_valid.then(|| Name { domain: domain.to_owned(), holder })
     }
 }
 
@@ -54,7 +54,7 @@ impl fmt::Display for Holder {
 }
 
 /// Whether `text` is a valid domain or client name. It must be 1 to 64 characters long, and contain only ASCII letters, digits, `.`, `-` and `_`.
-pub(crate) fn is_plain(text: &str) -> bool {
+pub(crate) fn is_valid_label(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     (1..=64).contains(&text.len()) && text.bytes().all(fits)
 }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::directory::{ClientTls, Files, Loaded, TlsError, holder_in, in_words, tls_failure};
+use crate::directory::{ClientTls, Files, NodeConfigs, TlsError, holder_in, describe, tls_failure};
 use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
 use crate::stream::Stream;
@@ -21,7 +21,7 @@ use crate::stream::Stream;
 #[derive(Clone)]
 pub struct Tls {
     directory: Arc<PathBuf>,
-    loaded: Arc<watch::Sender<Arc<Loaded>>>,
+    loaded: Arc<watch::Sender<Arc<NodeConfigs>>>,
     /// The Unix time, in seconds, of the last warning about a client's certificate.
     warned_at_s: Arc<AtomicU64>,
 }
@@ -33,7 +33,7 @@ impl Tls {
     /// If a file is missing or invalid, or if the node's certificate is not valid now.
     pub fn open(directory: &Path) -> Result<Tls, TlsError> {
         let in_directory = |error: TlsError| TlsError(format!("{}: {error}", directory.display()));
-        let loaded = Files::read(directory).and_then(Loaded::new).map_err(in_directory)?;
+        let loaded = Files::read(directory).and_then(NodeConfigs::new).map_err(in_directory)?;
         Ok(Tls {
             directory: Arc::new(directory.to_owned()),
             loaded: Arc::new(watch::Sender::new(Arc::new(loaded))),
@@ -42,7 +42,7 @@ impl Tls {
     }
 
     /// The name in this node's certificate.
-    pub fn own(&self) -> Name {
+    pub fn name(&self) -> Name {
         self.loaded.borrow().own.clone()
     }
 
@@ -63,7 +63,7 @@ impl Tls {
     /// # Errors
     /// If it is for another node, or for a client.
     pub fn check_node(&self, id: u64) -> Result<(), TlsError> {
-        let own = self.own().holder;
+        let own = self.name().holder;
         if own == Holder::Node(id) {
             return Ok(());
         }
@@ -82,8 +82,8 @@ impl Tls {
         if files == self.loaded.borrow().files {
             return Ok(false);
         }
-        let loaded = Loaded::new(files)?;
-        let (before, after) = (self.own(), &loaded.own);
+        let loaded = NodeConfigs::new(files)?;
+        let (before, after) = (self.name(), &loaded.own);
         if before != *after {
             return Err(TlsError(format!("the new certificate is for {after}, the old one for {before}")));
         }
@@ -92,11 +92,11 @@ impl Tls {
     }
 
     /// Reads the directory again every few seconds, for ever. So new certificates need neither a signal nor a restart.
-    pub async fn keep_current(self) {
+    pub async fn reload_periodically(self) {
         let mut last = None;
         let mut warned = false;
         loop {
-            tokio::time::sleep(RELOAD_EVERY).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let directory = self.directory.display();
             // Reload on a blocking thread: if the disk hangs, the async tasks that send heartbeats must keep running.
             let tls = self.clone();
@@ -123,31 +123,31 @@ impl Tls {
     ///
     /// # Errors
     /// If the other side does not use TLS, or does not present a valid certificate.
-    pub async fn accept_node(&self, stream: TcpStream) -> io::Result<(Stream, Shown)> {
+    pub async fn accept_node(&self, stream: TcpStream) -> io::Result<(Stream, PeerCertificate)> {
         let loaded = Arc::clone(&self.loaded.borrow());
         let accepted = TlsAcceptor::from(Arc::clone(&loaded.from_nodes)).accept(stream).await;
-        let (stream, shown) = loaded.look_at(accepted.map(TlsStream::from))?;
-        Ok((stream, shown.ok_or(io::ErrorKind::PermissionDenied)?))
+        let (stream, certificate) = loaded.identify_peer(accepted.map(TlsStream::from))?;
+        Ok((stream, certificate.ok_or(io::ErrorKind::PermissionDenied)?))
     }
 
     /// Encrypts a connection to another node.
     ///
     /// # Errors
     /// As [`Tls::accept_node`].
-    pub async fn connect_node(&self, stream: TcpStream) -> io::Result<(Stream, Shown)> {
+    pub async fn connect_node(&self, stream: TcpStream) -> io::Result<(Stream, PeerCertificate)> {
         let loaded = Arc::clone(&self.loaded.borrow());
         // The server name is a placeholder that is neither sent nor checked. A peer is identified by the node id in its certificate.
         let address = ServerName::try_from("node").map_err(io::Error::other)?;
         let connected = TlsConnector::from(Arc::clone(&loaded.to_nodes)).connect(address, stream).await;
-        let (stream, shown) = loaded.look_at(connected.map(TlsStream::from))?;
-        Ok((stream, shown.ok_or(io::ErrorKind::PermissionDenied)?))
+        let (stream, certificate) = loaded.identify_peer(connected.map(TlsStream::from))?;
+        Ok((stream, certificate.ok_or(io::ErrorKind::PermissionDenied)?))
     }
 
     /// Accepts the connection of a client, which may present a certificate.
     ///
     /// # Errors
     /// If the client does not use TLS, or presents an invalid certificate.
-    pub async fn accept_client(&self, stream: TcpStream) -> io::Result<(Stream, Option<Shown>)> {
+    pub async fn accept_client(&self, stream: TcpStream) -> io::Result<(Stream, Option<PeerCertificate>)> {
         let loaded = Arc::clone(&self.loaded.borrow());
         let client = stream.peer_addr();
         let accepted = TlsAcceptor::from(Arc::clone(&loaded.from_clients)).accept(stream).await;
@@ -156,26 +156,26 @@ impl Tls {
             // The client only gets an alert code. At most one line a second, as anyone can cause it.
             let now_s = UnixTime::now().as_secs();
             if self.warned_at_s.swap(now_s, Ordering::Relaxed) != now_s {
-                tracing::warn!(%client, reason = in_words(error), "rejected the certificate of a client");
+                tracing::warn!(%client, reason = describe(error), "rejected the certificate of a client");
             }
         }
-        loaded.look_at(accepted.map(TlsStream::from))
+        loaded.identify_peer(accepted.map(TlsStream::from))
     }
 
-    /// Waits until `shown`, the certificate of an open connection, is no longer valid: it has expired, or the certificate
+    /// Waits until `certificate`, the certificate of an open connection, is no longer valid: it has expired, or the certificate
     /// authority was replaced. Returns the reason. A check in the handshake alone is not enough, because connections between
     /// nodes last for months.
-    pub async fn until_refused(&self, shown: &Shown) -> String {
+    pub async fn until_invalid(&self, certificate: &PeerCertificate) -> String {
         let mut changes = self.loaded.subscribe();
         loop {
             let loaded = Arc::clone(&changes.borrow_and_update());
-            if let Err(error) = loaded.authority.check(shown) {
-                return in_words(&error);
+            if let Err(error) = loaded.trust.check(certificate) {
+                return describe(&error);
             }
             tokio::select! {
                 // `changed` cannot fail, because `self` owns the sender of the channel.
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(CHECK_EVERY) => {}
+                () = tokio::time::sleep(RECHECK_INTERVAL) => {}
             }
         }
     }
@@ -183,7 +183,7 @@ impl Tls {
 
 /// The certificate that the other side of a connection presented in the TLS handshake.
 #[derive(Clone, Debug)]
-pub struct Shown {
+pub struct PeerCertificate {
     /// The node or client to which the certificate was issued.
     pub holder: Holder,
     pub(crate) chain: Vec<CertificateDer<'static>>,
@@ -191,9 +191,9 @@ pub struct Shown {
     pub(crate) by_server: bool,
 }
 
-impl Loaded {
+impl NodeConfigs {
     /// Reads the certificate of the other side of a new connection.
-    fn look_at(&self, stream: io::Result<TlsStream<TcpStream>>) -> io::Result<(Stream, Option<Shown>)> {
+    fn identify_peer(&self, stream: io::Result<TlsStream<TcpStream>>) -> io::Result<(Stream, Option<PeerCertificate>)> {
         let refuse = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
         let stream =
             stream.map_err(|error| tls_failure(&error).map_or(error, |failure| refuse(failure.reason)))?;
@@ -204,7 +204,7 @@ impl Loaded {
             return Ok((stream, None));
         }
         let holder = holder_in(&chain, &self.own.domain).map_err(refuse)?;
-        Ok((stream, Some(Shown { holder, chain, by_server })))
+        Ok((stream, Some(PeerCertificate { holder, chain, by_server })))
     }
 }
 
@@ -215,8 +215,8 @@ impl fmt::Debug for Tls {
 }
 
 /// The interval between two reloads of the certificate files.
-const RELOAD_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the certificate of an open connection is checked again.
-const CHECK_EVERY: Duration = Duration::from_secs(600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How long before its certificate expires the node logs a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3_600);

@@ -35,7 +35,7 @@ pub struct TransportConfig {
     /// member.
     pub max_connections: usize,
     /// The maximum number of incoming connections from nodes that are not cluster members. Above this limit, the oldest of them is closed.
-    pub max_strangers: usize,
+    pub max_non_member_connections: usize,
     /// The time limit for connecting to one IP address, in milliseconds. It does not include the DNS lookup.
     pub connect_timeout_ms: u64,
     /// The time limit for a handshake on both sides, in milliseconds.
@@ -47,7 +47,7 @@ pub struct TransportConfig {
     pub unacknowledged_timeout_ms: u64,
     /// The initial upper bound of the random pause before a reconnect, in milliseconds. The bound doubles after each failed attempt.
     /// After a lost connection, a few quick attempts come first.
-    pub backoff_first_ms: u64,
+    pub initial_backoff_ms: u64,
     /// The largest pause between two attempts to connect, in milliseconds.
     pub max_backoff_ms: u64,
     /// After this time without data the operating system probes the connection, in milliseconds (rounded up to
@@ -75,12 +75,12 @@ impl Default for TransportConfig {
             max_inbound_bytes_total: 256 * 1024 * 1024,
             max_handshakes: 64,
             max_connections: 128,
-            max_strangers: 8,
+            max_non_member_connections: 8,
             connect_timeout_ms: 3_000,
             handshake_timeout_ms: 3_000,
             write_timeout_ms: 10_000,
             unacknowledged_timeout_ms: 5_000,
-            backoff_first_ms: 50,
+            initial_backoff_ms: 50,
             max_backoff_ms: 1_000,
             keepalive_idle_ms: 5_000,
             keepalive_interval_ms: 2_000,
@@ -104,7 +104,7 @@ impl TransportConfig {
             ("max_inbound_batch_len", self.max_inbound_batch_len),
             ("max_handshakes", self.max_handshakes),
             ("max_connections", self.max_connections),
-            ("max_strangers", self.max_strangers),
+            ("max_non_member_connections", self.max_non_member_connections),
         ];
         for (name, value) in counts {
             if value == 0 {
@@ -116,7 +116,7 @@ impl TransportConfig {
             ("handshake_timeout_ms", self.handshake_timeout_ms),
             ("write_timeout_ms", self.write_timeout_ms),
             ("unacknowledged_timeout_ms", self.unacknowledged_timeout_ms),
-            ("backoff_first_ms", self.backoff_first_ms),
+            ("initial_backoff_ms", self.initial_backoff_ms),
             ("keepalive_idle_ms", self.keepalive_idle_ms),
             ("keepalive_interval_ms", self.keepalive_interval_ms),
         ];
@@ -147,8 +147,8 @@ impl TransportConfig {
                 "max_inbound_bytes_total must be at least max_inbound_bytes and at most 1 GiB".to_owned()
             );
         }
-        if self.max_backoff_ms < self.backoff_first_ms {
-            return Err("max_backoff_ms must not be below backoff_first_ms".to_owned());
+        if self.max_backoff_ms < self.initial_backoff_ms {
+            return Err("max_backoff_ms must not be below initial_backoff_ms".to_owned());
         }
         if self.max_wire_version > MAX_WIRE_VERSION {
             return Err(format!(

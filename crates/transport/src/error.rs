@@ -99,7 +99,7 @@ pub enum HandshakeError {
 
 /// Why a connection is refused, as a code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RefusalCode {
+pub enum RejectionCode {
     /// The two nodes have no version of the wire format in common.
     NoCommonVersion,
     /// The caller belongs to another cluster.
@@ -113,9 +113,9 @@ pub enum RefusalCode {
     /// The caller's incarnation (the id of its data directory) differs from the incarnation that the called node has recorded.
     OtherIncarnation,
     /// An internal error prevented the accepting node from checking whether the connecting node is a known member.
-    Unanswered,
-    /// The called node has seen a more recent start of the calling node. `Refusal::known_start` holds the id of that start.
-    OlderStart,
+    CheckFailed,
+    /// The called node has seen a more recent start of the calling node. `HandshakeRejection::known_start` holds the id of that start.
+    StaleStart,
     /// The certificate of a node was issued for a different node id.
     WrongCertificate,
     /// The called node belongs to no cluster yet.
@@ -124,32 +124,32 @@ pub enum RefusalCode {
     Other(u8),
 }
 
-impl fmt::Display for RefusalCode {
+impl fmt::Display for RejectionCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RefusalCode::NoCommonVersion => f.write_str("no common version"),
-            RefusalCode::WrongCluster => f.write_str("wrong cluster"),
-            RefusalCode::WrongGroup => f.write_str("wrong group"),
-            RefusalCode::WrongNode => f.write_str("wrong node"),
-            RefusalCode::UnknownNode => f.write_str("unknown node"),
-            RefusalCode::OtherIncarnation => f.write_str("other incarnation"),
-            RefusalCode::Unanswered => f.write_str("no answer"),
-            RefusalCode::OlderStart => f.write_str("older start"),
-            RefusalCode::WrongCertificate => f.write_str("wrong certificate"),
-            RefusalCode::NoCluster => f.write_str("no cluster yet"),
-            RefusalCode::Other(number) => write!(f, "reason {number}"),
+            RejectionCode::NoCommonVersion => f.write_str("no common version"),
+            RejectionCode::WrongCluster => f.write_str("wrong cluster"),
+            RejectionCode::WrongGroup => f.write_str("wrong group"),
+            RejectionCode::WrongNode => f.write_str("wrong node"),
+            RejectionCode::UnknownNode => f.write_str("unknown node"),
+            RejectionCode::OtherIncarnation => f.write_str("other incarnation"),
+            RejectionCode::CheckFailed => f.write_str("no answer"),
+            RejectionCode::StaleStart => f.write_str("older start"),
+            RejectionCode::WrongCertificate => f.write_str("wrong certificate"),
+            RejectionCode::NoCluster => f.write_str("no cluster yet"),
+            RejectionCode::Other(number) => write!(f, "reason {number}"),
         }
     }
 }
 
 /// The answer that refuses a handshake: the reason, and advice for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct HandshakeRejection {
     /// Why the handshake was refused, as a code.
-    pub code: RefusalCode,
+    pub code: RejectionCode,
     /// A message for the operator: why the handshake was refused, and how to fix the problem.
     pub text: String,
-    /// The most recent `StartId` that the refusing node has seen from the refused node. Set only with the code `OlderStart`.
+    /// The most recent `StartId` that the refusing node has seen from the refused node. Set only with the code `StaleStart`.
     pub known_start: Option<StartId>,
 }
 
@@ -158,18 +158,18 @@ pub struct Refusal {
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// An error of the operating system.
-    #[error("{doing}: {}", describe(.source))]
+    #[error("{operation}: {}", describe(.source))]
     Io {
         /// The failed operation.
-        doing: &'static str,
+        operation: &'static str,
         /// The error of the operating system.
         source: io::Error,
     },
     /// A time limit was exceeded.
-    #[error("{doing} took longer than {after_ms} ms")]
+    #[error("{operation} took longer than {after_ms} ms")]
     Timeout {
         /// The operation that took too long.
-        doing: &'static str,
+        operation: &'static str,
         /// The timeout that was exceeded, in milliseconds.
         after_ms: u64,
     },
@@ -177,19 +177,19 @@ pub enum LinkError {
     #[error("the certificate of the other side is refused now: {0}")]
     Certificate(String),
     /// The other side closed the connection.
-    #[error("the other side closed the connection while {doing}")]
+    #[error("the other side closed the connection while {operation}")]
     Closed {
         /// The operation that was interrupted.
-        doing: &'static str,
+        operation: &'static str,
     },
     /// The other side has refused the handshake.
     #[error("refused ({}): {}", .0.code, .0.text)]
-    Refused(Refusal),
+    Rejected(HandshakeRejection),
     /// This node has refused the handshake.
-    #[error("refused by this node ({}): {}; {detail}", .refusal.code, .refusal.text)]
-    RefusedHere {
+    #[error("refused by this node ({}): {}; {detail}", .rejection.code, .rejection.text)]
+    RejectedLocally {
         /// The refusal that the caller received.
-        refusal: Refusal,
+        rejection: HandshakeRejection,
         /// More details on the reason for the refusal. This node logs them, and does not send them to the refused node.
         detail: String,
     },
@@ -210,7 +210,7 @@ pub enum LinkError {
     Replaced,
     /// The handshake was aborted, because more than `max_handshakes` were running and it was the oldest.
     #[error("too many handshakes in progress: the oldest one was closed")]
-    CrowdedOut,
+    Evicted,
     /// The handshake only carried a bootstrap probe, or was put off until this node knows its cluster.
     #[error("{0}")]
     Bootstrapping(&'static str),
@@ -228,9 +228,9 @@ impl LinkError {
                 source.kind() == io::ErrorKind::PermissionDenied && source.raw_os_error().is_none();
             return is_denied || tls_failure(source).is_some_and(|failure| failure.refused);
         }
-        if let LinkError::Refused(refusal) | LinkError::RefusedHere { refusal, .. } = self {
+        if let LinkError::Rejected(rejection) | LinkError::RejectedLocally { rejection, .. } = self {
             // A node that waits for its bootstrap has nothing against the caller.
-            return refusal.code != RefusalCode::NoCluster;
+            return rejection.code != RejectionCode::NoCluster;
         }
         matches!(self, LinkError::Certificate(_) | LinkError::Handshake(_) | LinkError::ApiPort)
     }

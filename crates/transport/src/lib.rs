@@ -24,10 +24,10 @@ mod task;
 
 pub use handshake::bootstrap::SharedBootstrap;
 pub use config::TransportConfig;
-pub use handshake::endpoint::{Endpoint, Identity, Opener, PeerFault, Shown};
-pub use error::{FrameError, HandshakeError, LinkError, Refusal, RefusalCode, SendError};
+pub use handshake::endpoint::{Endpoint, Identity, Direction, PeerError, StorageIdentity};
+pub use error::{FrameError, HandshakeError, LinkError, HandshakeRejection, RejectionCode, SendError};
 pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, MAX_WIRE_VERSION, MIN_WIRE_VERSION};
-pub use handshake::message::{Answer, Hello, Lane, Welcome};
-pub use listener::{Inbound, InboundStatus, Listener, ListenerHandle, Room};
+pub use handshake::message::{HandshakeResponse, Hello, Lane, HandshakeAck};
+pub use listener::{Inbound, InboundStatus, Listener, ListenerHandle, InboxPermit};
 pub use link::{Link, LinkEvent, LinkStatus};
 pub use socket::bind_listener;

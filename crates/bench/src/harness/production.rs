@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_tls::Holder;
-use quorate_tls::issue::{Authority, from_now};
+use quorate_tls::issue::{CertificateAuthority, valid_for};
 
 /// If tracing is on, one in every `TRACED_ONE_IN` proposals is traced.
 pub(crate) const TRACED_ONE_IN: usize = 100;
@@ -16,10 +16,10 @@ pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b
 
 /// Makes certificates for the nodes 1 to 3 and for a client: the directories `node-1` and so on, and `client`.
 pub(crate) fn certificates(dir: &Path) -> Result<()> {
-    let authority = Authority::create(dir, "bench")?;
+    let authority = CertificateAuthority::create(dir, "bench")?;
     let nodes = (1..=3).map(|id| (Holder::Node(id), format!("node-{id}")));
     for (holder, directory) in nodes.chain([(Holder::Client("bench".to_owned()), "client".to_owned())]) {
-        authority.issue(&holder, &[], from_now(Duration::from_secs(86_400)), &dir.join(directory))?;
+        authority.issue(&holder, &[], valid_for(Duration::from_secs(86_400)), &dir.join(directory))?;
     }
     Ok(())
 }

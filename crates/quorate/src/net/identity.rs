@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_raft::types::{NodeId, StartId};
-use quorate_transport::{Opener, PeerFault, Shown};
+use quorate_transport::{Direction, PeerError, StorageIdentity};
 use quorate_wal::{Identity, LogError, PeerClaim, RealDisk};
 
 use crate::error::StartError;
@@ -62,26 +62,26 @@ impl KnownPeers {
 
     /// Checks whether this node accepts a connection with `peer`. For a member, stores the incarnation (the random id of its
     /// data directory) and the id of its latest start in the file PEERS.
-    pub(crate) fn check(&self, peer: NodeId, shown: Shown, opener: Opener) -> Result<(), PeerFault> {
+    pub(crate) fn check(&self, peer: NodeId, shown: StorageIdentity, opener: Direction) -> Result<(), PeerError> {
         if !self.welcome.admits(peer) {
-            return Err(PeerFault::UnknownNode);
+            return Err(PeerError::UnknownNode);
         }
-        let dialed = opener == Opener::ThisNode;
+        let dialed = opener == Direction::Outbound;
         let admitted = self.with_identity(|identity| {
             if !(dialed && self.welcome.names(peer)) && identity.known_incarnation(peer).is_none() {
                 // Accept the peer, but do not store its identity: an impostor could claim the id of a future member. An identity is first stored
                 // when this node itself connects to a member, at the address from the log or the settings.
                 return Ok(());
             }
-            let Shown { incarnation, start, behind } = shown;
+            let StorageIdentity { incarnation, start, behind } = shown;
             identity.admit(peer, PeerClaim { incarnation, start, behind }, dialed)
         });
         match admitted {
             Ok(()) => Ok(()),
-            Err(LogError::OtherIncarnation { known, .. }) => Err(PeerFault::OtherIncarnation { known }),
-            Err(LogError::RetiredIncarnation { .. }) => Err(PeerFault::RetiredIncarnation),
-            Err(LogError::OlderStart { known, .. }) => Err(PeerFault::OlderStart { known }),
-            Err(error) => Err(PeerFault::Unanswered(error.to_string())),
+            Err(LogError::OtherIncarnation { known, .. }) => Err(PeerError::OtherIncarnation { known }),
+            Err(LogError::RetiredIncarnation { .. }) => Err(PeerError::RetiredIncarnation),
+            Err(LogError::OlderStart { known, .. }) => Err(PeerError::StaleStart { known }),
+            Err(error) => Err(PeerError::CheckFailed(error.to_string())),
         }
     }
 

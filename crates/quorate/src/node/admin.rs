@@ -5,7 +5,7 @@ use quorate_raft::level::Level;
 use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::NodeId;
-use quorate_replica::admin::{ClusterError, ClusterOutcome, ClusterRequest};
+use quorate_replica::admin::{ClusterError, AdminResult, AdminRequest};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 
@@ -27,7 +27,7 @@ impl<S> Node<S> {
             Some(Some(node)) => Some(node),
             None => None,
         };
-        self.ask_for_node(ClusterRequest::Transfer { to }).await
+        self.ask_for_node(AdminRequest::Transfer { to }).await
     }
 
     /// Adds a node that the members reach at `address`, with the id `id` or the next free one. It receives the log.
@@ -48,7 +48,7 @@ impl<S> Node<S> {
         let node = id.map(known_id).transpose()?;
         let replaces = replaces.map(known_id).transpose()?;
         let add = Change::Add { node, address: address.into(), voter, replaces };
-        self.ask_for_node(ClusterRequest::Change(add)).await
+        self.ask_for_node(AdminRequest::Change(add)).await
     }
 
     /// Adds a node as [`Node::add_member`] does, with a version check. `understood` is the highest feature level that the new node's binary supports.
@@ -67,11 +67,11 @@ impl<S> Node<S> {
         let node = id.map(known_id).transpose()?;
         let replaces = replaces.map(known_id).transpose()?;
         let change = Change::Add { node, address: address.into(), voter, replaces };
-        self.ask_for_node(ClusterRequest::Join { change, max_level: understood }).await
+        self.ask_for_node(AdminRequest::Join { change, max_level: understood }).await
     }
 
     /// Sends an operator's request to the cluster, and returns the node id in the answer: the new leader or the added member.
-    async fn ask_for_node(&self, request: ClusterRequest) -> Result<u64, ClusterError> {
+    async fn ask_for_node(&self, request: AdminRequest) -> Result<u64, ClusterError> {
         // The caller expects a node id in the answer. If the id is missing (the leader may run another release), report a timeout: the outcome is unknown.
         self.ask_cluster(request).await?.map(NodeId::get).ok_or(ClusterError::TimedOut)
     }
@@ -82,7 +82,7 @@ impl<S> Node<S> {
     /// As [`Node::add_member`].
     pub async fn promote_member(&self, id: u64) -> Result<(), ClusterError> {
         let node = known_id(id)?;
-        self.ask_cluster(ClusterRequest::Change(Change::Promote { node })).await.map(|_| ())
+        self.ask_cluster(AdminRequest::Change(Change::Promote { node })).await.map(|_| ())
     }
 
     /// Removes a node permanently; its id is never used again. Returns when the removal is committed: then the node
@@ -92,7 +92,7 @@ impl<S> Node<S> {
     /// As [`Node::add_member`].
     pub async fn remove_member(&self, id: u64) -> Result<(), ClusterError> {
         let node = known_id(id)?;
-        self.ask_cluster(ClusterRequest::Change(Change::Remove { node })).await.map(|_| ())
+        self.ask_cluster(AdminRequest::Change(Change::Remove { node })).await.map(|_| ())
     }
 
     /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example
@@ -109,7 +109,7 @@ impl<S> Node<S> {
         }
     }
 
-    async fn ask_cluster(&self, request: ClusterRequest) -> ClusterOutcome {
+    async fn ask_cluster(&self, request: AdminRequest) -> AdminResult {
         let (reply, answer) = oneshot::channel();
         match self.inner.inbox.try_send(Mail::Cluster(ClusterMail { request, reply })) {
             Ok(()) => {}

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prometheus_client::registry::Registry;
 use quorate_raft::types::{ClusterId, EntryId};
-use quorate_replica::effect::Answered;
+use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::trace::Step;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
@@ -390,9 +390,9 @@ impl<S: StateMachine> Node<S> {
         command: CommandEnvelope,
         explain: bool,
         patience: Option<Duration>,
-    ) -> Result<oneshot::Receiver<Answered>, ProposeError> {
+    ) -> Result<oneshot::Receiver<ProposalResponse>, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        let patience_ticks = patience.map(|patience| self.inner.config.ticks(patience));
+        let timeout_ticks = patience.map(|patience| self.inner.config.ticks(patience));
         let bytes = command.body.len();
         if !self.inner.inbox_budget.take(bytes) {
             Metrics::add(&self.inner.metrics.overloaded, 1);
@@ -401,7 +401,7 @@ impl<S: StateMachine> Node<S> {
         match self.inner.inbox.try_send(Mail::Propose(ProposalMail {
             command,
             explain,
-            patience_ticks,
+            timeout_ticks,
             reply,
         })) {
             Ok(()) => Ok(answer),
@@ -611,7 +611,7 @@ impl<S> Node<S> {
 /// A proposal that was sent and waits for its answer. Dropping this value does not cancel the proposal: it may still be applied.
 #[derive(Debug)]
 pub struct Pending<R> {
-    answer: oneshot::Receiver<Answered>,
+    answer: oneshot::Receiver<ProposalResponse>,
     reply: PhantomData<fn() -> R>,
 }
 
@@ -631,7 +631,7 @@ impl<R: Codec> Pending<R> {
 /// Waits for the answer to a proposal. The sender is dropped without an answer only when the node stops. The commit status of the
 /// proposal is then unknown.
 async fn answered(
-    answer: &mut oneshot::Receiver<Answered>,
+    answer: &mut oneshot::Receiver<ProposalResponse>,
 ) -> Result<(Bytes, Option<Vec<Step>>), ProposeError> {
     let answered = answer.await.map_err(|_| ProposeError::Stopped { sent: true })?;
     answered.outcome.map(|bytes| (bytes, answered.trace))

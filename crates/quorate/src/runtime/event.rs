@@ -5,13 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use quorate_raft::types::{EntryId, NodeId};
-use quorate_replica::admin::{ClusterOutcome, ClusterRequest};
-use quorate_replica::effect::Answered;
+use quorate_replica::admin::{AdminResult, AdminRequest};
+use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
 use quorate_replica::request::CommandEnvelope;
-use quorate_transport::Room;
+use quorate_transport::InboxPermit;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::error::StatusError;
@@ -26,7 +26,7 @@ pub(crate) enum Mail {
     /// A read of the local, possibly stale state. Through the channel, the main loop reports how long ago this node last heard from a leader.
     ReadStale(ReadMail, oneshot::Sender<Option<Duration>>),
     /// Messages of a peer, in order. Dropping `room` returns their bytes to the transport's budget for inbound messages.
-    Received { from: NodeId, messages: Vec<PeerMessage>, room: Room },
+    Received { from: NodeId, messages: Vec<PeerMessage>, room: InboxPermit },
     /// A report from another thread, for example: a log write is durable, entries were applied or fetched, or messages to a peer were lost.
     Done(Input),
     /// A request of an operator to the cluster.
@@ -74,14 +74,14 @@ pub(crate) struct ProposalMail {
     pub(crate) command: CommandEnvelope,
     pub(crate) explain: bool,
     /// How long the caller waits, in ticks; `None` for the limit of the node.
-    pub(crate) patience_ticks: Option<u64>,
-    pub(crate) reply: oneshot::Sender<Answered>,
+    pub(crate) timeout_ticks: Option<u64>,
+    pub(crate) reply: oneshot::Sender<ProposalResponse>,
 }
 
 /// A request of an operator and the channel for its answer.
 pub(crate) struct ClusterMail {
-    pub(crate) request: ClusterRequest,
-    pub(crate) reply: oneshot::Sender<ClusterOutcome>,
+    pub(crate) request: AdminRequest,
+    pub(crate) reply: oneshot::Sender<AdminResult>,
 }
 
 /// A read and the channel for its result. It hides the type of the state machine from the loop.

@@ -13,9 +13,9 @@ use quorate_raft::entry::Membership;
 use quorate_raft::quorum;
 use quorate_raft::ready::Fact;
 use quorate_raft::types::NodeId;
-use quorate_replica::admin::ClusterOutcome;
-use quorate_replica::apply::Difference;
-use quorate_replica::effect::{Answered, Effect};
+use quorate_replica::admin::AdminResult;
+use quorate_replica::apply::Divergence;
+use quorate_replica::effect::{ProposalResponse, Effect};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::wire::PeerMessage;
@@ -65,10 +65,10 @@ pub(crate) struct Loop {
     pub(crate) published: watch::Sender<Arc<Published>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stop: CancellationToken,
-    pub(crate) proposals: Tickets<oneshot::Sender<Answered>>,
+    pub(crate) proposals: Tickets<oneshot::Sender<ProposalResponse>>,
     pub(crate) reads: Tickets<ReadMail>,
     pub(crate) questions: Tickets<StatusAnswers>,
-    pub(crate) operators: Tickets<oneshot::Sender<ClusterOutcome>>,
+    pub(crate) operators: Tickets<oneshot::Sender<AdminResult>>,
     pub(crate) traces: broadcast::Sender<ProposalTrace>,
     /// The total number of ticks that were passed to the replica. Ticks that were skipped after a process pause are not counted.
     pub(crate) ticked: u64,
@@ -147,9 +147,9 @@ impl Loop {
     fn take(&mut self, mail: Mail) -> Result<(), NodeError> {
         match mail {
             Mail::Propose(proposal) => {
-                let ProposalMail { command, explain, patience_ticks, reply } = proposal;
+                let ProposalMail { command, explain, timeout_ticks, reply } = proposal;
                 let ticket = self.proposals.insert(reply);
-                self.replica.step(Input::Propose { ticket, command, explain, patience_ticks });
+                self.replica.step(Input::Propose { ticket, command, explain, timeout_ticks });
             }
             Mail::Read(read) => {
                 let ticket = self.reads.insert(read);
@@ -168,13 +168,13 @@ impl Loop {
             Mail::Done(input) => self.replica.step(input),
             Mail::Cluster(ClusterMail { request, reply }) => {
                 let ticket = self.operators.insert(reply);
-                self.replica.step(Input::Cluster { ticket, request });
+                self.replica.step(Input::Admin { ticket, request });
             }
             Mail::Nothing => {}
             Mail::Linked(peer, start) => {
-                self.replica.step(Input::Linked { peer, start });
+                self.replica.step(Input::Connected { peer, start });
                 let members = self.directory.introduction(&self.replica.raft().membership());
-                self.send(peer, &PeerMessage::Introduction { members });
+                self.send(peer, &PeerMessage::MemberAddresses { members });
             }
             Mail::AskStatus(answers) => self.ask_status(&answers),
             Mail::AddressHint(peer, address) => {
@@ -191,16 +191,16 @@ impl Loop {
         match message {
             PeerMessage::StatusRequest { ticket } => {
                 let status = self.status().encode();
-                self.send(from, &PeerMessage::StatusReply { ticket, status });
+                self.send(from, &PeerMessage::StatusResponse { ticket, status });
             }
-            PeerMessage::StatusReply { ticket, status } => {
+            PeerMessage::StatusResponse { ticket, status } => {
                 if let Some(asker) = self.questions.take(ticket) {
                     // Ignore a send error: the caller may have stopped waiting.
                     let _ = asker
                         .try_send((from.get(), NodeStatus::decode(status).map_err(StatusError::Malformed)));
                 }
             }
-            PeerMessage::Introduction { members } => {
+            PeerMessage::MemberAddresses { members } => {
                 // A peer introduces itself on each new connection.
                 self.peers.reconnect_now(from);
                 self.replica.step(Input::PeerConnected { peer: from });
@@ -214,14 +214,14 @@ impl Loop {
             }
             message @ (PeerMessage::Raft(_)
             | PeerMessage::Forward { .. }
-            | PeerMessage::ForwardReply { .. }
+            | PeerMessage::ForwardResponses { .. }
             | PeerMessage::ForwardRead { .. }
-            | PeerMessage::SnapshotAsk { .. }
+            | PeerMessage::SnapshotChunkRequest { .. }
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::SnapshotFetching { .. }
-            | PeerMessage::StateMarks { .. }
-            | PeerMessage::ClusterRequest { .. }) => self.replica.step(Input::Received { from, message }),
+            | PeerMessage::StateChecksums { .. }
+            | PeerMessage::AdminRequest { .. }) => self.replica.step(Input::Received { from, message }),
         }
     }
 
@@ -249,10 +249,10 @@ impl Loop {
             Unsent::Down => {}
             Unsent::Dropped => self.replica.step(Input::Dropped { peer: to }),
         }
-        // Tell the replica that an operator's request (`ClusterRequest`) was not sent, so that the replica can retry it. The replica retries such a
+        // Tell the replica that an operator's request (`AdminRequest`) was not sent, so that the replica can retry it. The replica retries such a
         // request only if the request certainly had no effect. A timeout does not prove that.
-        if let PeerMessage::ClusterRequest { ticket, .. } = message {
-            self.replica.step(Input::ClusterUnsent { ticket: *ticket });
+        if let PeerMessage::AdminRequest { ticket, .. } = message {
+            self.replica.step(Input::AdminUnsent { ticket: *ticket });
         }
     }
 
@@ -264,7 +264,7 @@ impl Loop {
                 self.queue_for_log(LogJob::Fetch { purpose, from, through, max_bytes })?;
             }
             Effect::Apply(batch) => {
-                let local = batch.waiting.iter().filter(|waiting| !waiting.forwarded);
+                let local = batch.waiters.iter().filter(|waiting| !waiting.forwarded);
                 let callers =
                     local.map(|waiting| (waiting.ticket, self.take_caller(waiting.ticket))).collect();
                 let job = ApplierJob::Apply { batch, callers };
@@ -282,11 +282,11 @@ impl Loop {
             }
             Effect::StoreChunk { chunk, bytes } => self.queue_for_chunks(ChunkJob::Store { chunk, bytes })?,
             Effect::DiscardSnapshot => self.queue_for_chunks(ChunkJob::Discard)?,
-            Effect::Answer { ticket, answered } => self.answer(ticket, answered),
-            Effect::RefuseRead { ticket, error } => {
+            Effect::Respond { ticket, response: answered } => self.answer(ticket, answered),
+            Effect::RejectRead { ticket, error } => {
                 self.reads.take(ticket).expect("a read is answered exactly once").refuse(error);
             }
-            Effect::Diverged(Difference { index, from, outvoted }) => {
+            Effect::Diverged(Divergence { index, from, outvoted }) => {
                 let index = index.0;
                 let peers: Vec<u64> = from.into_iter().map(NodeId::get).collect();
                 Metrics::add(&self.metrics.divergences, 1);
@@ -305,12 +305,12 @@ impl Loop {
                     "the states of these nodes differ, and no quorum shows which one is correct"
                 );
             }
-            Effect::AnswerCluster { ticket, result } => {
+            Effect::RespondAdmin { ticket, result } => {
                 let operator = self.operators.take(ticket).expect("an operator is answered exactly once");
                 // Sending fails if the operator no longer waits for the answer. That is harmless.
                 let _ = operator.send(result);
             }
-            Effect::StartAbove { known } => {
+            Effect::RaiseStartNumber { known } => {
                 // Writing the new start number blocks the main loop. That is acceptable: it happens once, after the data
                 // directory was restored from an older copy, and before this node serves callers.
                 if let Err(error) = self.known_peers.start_above(known) {
@@ -370,11 +370,11 @@ impl Loop {
         Some(self.config.duration_of(ticks.saturating_add(self.stood_ticks)))
     }
 
-    fn take_caller(&mut self, ticket: Ticket) -> oneshot::Sender<Answered> {
+    fn take_caller(&mut self, ticket: Ticket) -> oneshot::Sender<ProposalResponse> {
         self.proposals.take(ticket).expect("a proposal is answered exactly once")
     }
 
-    fn answer(&mut self, ticket: Ticket, answered: Answered) {
+    fn answer(&mut self, ticket: Ticket, answered: ProposalResponse) {
         if let Err(ProposeError::Overloaded) = answered.outcome {
             Metrics::add(&self.metrics.overloaded, 1);
         }
@@ -496,7 +496,7 @@ impl Loop {
             && quorum::has_quorum(&members, |voter| voter == node || refuses(voter));
         if is_refused != self.is_refused {
             self.is_refused = is_refused;
-            self.replica.step(Input::Refused(is_refused));
+            self.replica.step(Input::RejectedAsNonMember(is_refused));
             if is_refused {
                 let node = node.get();
                 tracing::warn!(

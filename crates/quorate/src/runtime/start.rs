@@ -24,7 +24,7 @@ use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::status::Histogram;
 use quorate_transport::{
-    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, Opener, SharedBootstrap, Shown, TransportConfig,
+    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, Direction, SharedBootstrap, StorageIdentity, TransportConfig,
 };
 use quorate_wal::{
     DataDir, Identity, Log, LogError, LogOptions, NodeRecord, RealDisk, SnapshotFile, SnapshotOptions, Wanted,
@@ -260,7 +260,7 @@ async fn wire<S: StateMachine>(
     let endpoint = endpoint(&plan, &config, incarnation, &bootstrap, &known_peers, Arc::clone(&welcome))?;
     let endpoint = Arc::new(Endpoint { tls: builder.tls.clone(), ..endpoint });
     if let Some(tls) = builder.tls.clone() {
-        links.spawn(tls.keep_current());
+        links.spawn(tls.reload_periodically());
     }
     let connect = connect(&endpoint, &inbox, &tasks, links.clone(), incarnation);
     let inbound = {
@@ -627,7 +627,7 @@ fn endpoint(
     };
     let [shown, behind, known_peers] = [(); 3].map(|()| Arc::clone(known_peers));
     let start = move || shown.start();
-    let check_peer = move |peer: NodeId, shown: Shown, opener: Opener| known_peers.check(peer, shown, opener);
+    let check_peer = move |peer: NodeId, shown: StorageIdentity, opener: Direction| known_peers.check(peer, shown, opener);
     let is_member = move |peer: NodeId| welcome.is_member(peer);
     Ok(Endpoint {
         identity: own,
@@ -677,10 +677,10 @@ fn on_link_event(lane: Lane, event: LinkEvent, seal_key: u128) -> Mail {
         LinkEvent::Up { peer, start, .. } => Mail::Linked(peer, start),
         // The peer claims to know a later start of this node. A hostile peer could lie, so check that the start id was made
         // with this node's secret key.
-        LinkEvent::OlderStart { peer, known } if known.is_of(seal_key) => {
-            Mail::Done(Input::OlderStart { peer, known: known.number })
+        LinkEvent::StaleStart { peer, known } if known.is_of(seal_key) => {
+            Mail::Done(Input::StaleStart { peer, known: known.number })
         }
-        LinkEvent::OlderStart { peer, .. } => {
+        LinkEvent::StaleStart { peer, .. } => {
             tracing::warn!(%peer, "ignored a peer that refuses this node with an invalid start");
             Mail::Nothing
         }
@@ -694,7 +694,7 @@ fn decode(inbound: Inbound) -> Result<Mail, String> {
     let decoded = inbound.frames.into_iter();
     let decoded = decoded.map(|frame| wire::decode(frame.kind, frame.body));
     let messages = decoded.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    Ok(Mail::Received { from: inbound.from, messages, room: inbound.room })
+    Ok(Mail::Received { from: inbound.from, messages, room: inbound.permit })
 }
 
 fn replica_config(
@@ -733,7 +733,7 @@ fn replica_config(
         proposal_timeout_ticks: config
             .ticks(config.proposal_timeout.min(Duration::from_millis(KEY_DELAY_MS))),
         read_timeout_ticks: config.ticks(config.read_timeout),
-        retry_pause_ticks: config.ticks(RETRY_PAUSE),
+        retry_delay_ticks: config.ticks(RETRY_PAUSE),
         forward_retry_ticks: config.ticks(config.election_timeout),
         max_pending_bytes: config.max_pending_bytes,
         min_snapshot_log_bytes: config.min_snapshot_log_bytes,

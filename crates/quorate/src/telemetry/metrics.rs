@@ -238,8 +238,8 @@ mod export {
                     "reads that this leader confirmed by a heartbeat round, those of peers included",
                     replica.reads_by_round,
                 ),
-                ("quorate_reads_refused", "linearizable reads refused", replica.reads_refused),
-                ("quorate_entries_applied", "entries handed to the state machine", replica.entries_handed),
+                ("quorate_reads_refused", "linearizable reads refused", replica.reads_rejected),
+                ("quorate_entries_applied", "entries handed to the state machine", replica.entries_dispatched),
             ];
             for (name, help, value) in counters {
                 let metric = ConstCounter::new(value);
@@ -266,12 +266,12 @@ mod export {
                 encoder.encode_descriptor("quorate_proposals", help, None, MetricType::Counter)?;
             let outcomes = [
                 ("answered_here", replica.proposals_applied_here),
-                ("answered_by_peer", replica.proposals_answered_by_peer),
-                ("overloaded", replica.refused_overloaded),
-                ("disk_full", replica.refused_disk_full),
-                ("no_leader", replica.refused_no_leader),
-                ("timed_out", replica.refused_timed_out),
-                ("other", replica.refused_other),
+                ("answered_by_peer", replica.proposals_applied_by_leader),
+                ("overloaded", replica.rejected_overloaded),
+                ("disk_full", replica.rejected_disk_full),
+                ("no_leader", replica.rejected_no_leader),
+                ("timed_out", replica.rejected_timed_out),
+                ("other", replica.rejected_other),
             ];
             for (outcome, count) in outcomes {
                 ConstCounter::new(count).encode(family.encode_family(&[("outcome", outcome)])?)?;

@@ -16,12 +16,12 @@ use quorate_raft::membership::Change;
 use quorate_raft::message::{Envelope, Ground, Message, Standing};
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::types::{EntryId, GroupId, Index, MAX_NODE_ID, NodeId, StartId, Term};
-use quorate_replica::admin::ClusterRequest;
-use quorate_replica::apply::StateMark;
-use quorate_replica::effect::Answered;
+use quorate_replica::admin::AdminRequest;
+use quorate_replica::apply::StateChecksum;
+use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::Ticket;
 use quorate_replica::wire;
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
 use quorate_wal::{DataDir, Identity, RealDisk, Wanted};
@@ -79,21 +79,21 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
     match chance.below(13) {
         0 | 1 => PeerMessage::Forward { proposals: vec![(ticket, command(chance, number), yes)] },
         2 => {
-            let answered = Answered { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
-            PeerMessage::ForwardReply { answers: vec![(ticket, ForwardAnswer::Answered(answered))] }
+            let answered = ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
+            PeerMessage::ForwardResponses { responses: vec![(ticket, ForwardResponse::Proposal(answered))] }
         }
         3 => PeerMessage::ForwardRead { ticket },
         4 => {
             let answer = if yes {
-                ForwardAnswer::ReadIndex { index: Index(number), time_ms: number }
+                ForwardResponse::ReadIndex { index: Index(number), time_ms: number }
             } else {
-                ForwardAnswer::NotLeader
+                ForwardResponse::NotLeader
             };
-            PeerMessage::ForwardReply { answers: vec![(ticket, answer)] }
+            PeerMessage::ForwardResponses { responses: vec![(ticket, answer)] }
         }
         5 if yes => PeerMessage::StatusRequest { ticket },
-        5 => PeerMessage::StatusReply { ticket, status: Bytes::copy_from_slice(&number.to_le_bytes()) },
-        6 => PeerMessage::SnapshotAsk { last, chunk: number },
+        5 => PeerMessage::StatusResponse { ticket, status: Bytes::copy_from_slice(&number.to_le_bytes()) },
+        6 => PeerMessage::SnapshotChunkRequest { last, chunk: number },
         7 => {
             let name = SnapshotName { last, bytes: number, check: 0 };
             PeerMessage::SnapshotChunk { name, chunk: chance.number(1), bytes: Bytes::from(vec![7; 300_000]) }
@@ -101,22 +101,22 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
         8 if yes => PeerMessage::SnapshotGone { last },
         8 => PeerMessage::SnapshotFetching { last },
         9 => {
-            let mark = |place: u64| StateMark { index: Index((near / 64 + place) * 64), hash: chance.next() };
-            PeerMessage::StateMarks { marks: (0..3).map(mark).collect() }
+            let mark = |place: u64| StateChecksum { index: Index((near / 64 + place) * 64), hash: chance.next() };
+            PeerMessage::StateChecksums { checksums: (0..3).map(mark).collect() }
         }
         10 => {
             let address = "127.0.0.1:1".to_owned();
             let members =
                 (0..chance.below(100)).map(|_| (NodeId::new(1 + chance.below(MAX_NODE_ID)), address.clone()));
-            PeerMessage::Introduction { members: members.collect() }
+            PeerMessage::MemberAddresses { members: members.collect() }
         }
         11 => {
             let node = NodeId::new(1 + chance.below(MAX_NODE_ID));
-            PeerMessage::ClusterRequest { ticket, request: ClusterRequest::Change(Change::Remove { node }) }
+            PeerMessage::AdminRequest { ticket, request: AdminRequest::Change(Change::Remove { node }) }
         }
         _ => {
-            let answers = vec![(ticket, ForwardAnswer::Cluster(Ok(Some(NodeId::new(2)))))];
-            PeerMessage::ForwardReply { answers }
+            let answers = vec![(ticket, ForwardResponse::Admin(Ok(Some(NodeId::new(2)))))];
+            PeerMessage::ForwardResponses { responses: answers }
         }
     }
 }
@@ -190,7 +190,7 @@ fn raft_message(chance: &mut Chance, known: Known) -> Message {
 /// Whether `message` is a forgery that Raft cannot detect. The attacker does not send such messages.
 fn is_believed(message: &PeerMessage) -> bool {
     let PeerMessage::Raft(envelope) = message else {
-        return matches!(message, PeerMessage::ClusterRequest { request: ClusterRequest::Change(change), .. }
+        return matches!(message, PeerMessage::AdminRequest { request: AdminRequest::Change(change), .. }
             if !matches!(change, Change::Remove { node } if node.get() > 1 << 50));
     };
     match &envelope.message {
@@ -271,7 +271,7 @@ impl Hostile {
         identity: quorate_transport::Identity,
         shown: impl Fn(NodeId) -> u128 + Send + Sync + 'static,
     ) -> Hostile {
-        let config = TransportConfig { backoff_first_ms: 1, max_backoff_ms: 1, ..TransportConfig::default() };
+        let config = TransportConfig { initial_backoff_ms: 1, max_backoff_ms: 1, ..TransportConfig::default() };
         let endpoint = Arc::new(Endpoint {
             identity,
             bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(

@@ -159,7 +159,7 @@ async fn a_timer_that_became_due_since_the_backup_fires_at_once() {
         uptime_ms: 0,
         payload: Payload::Membership(Arc::new(members)),
     };
-    applier.apply(ApplyBatch { entries: vec![entry], waiting: Vec::new() });
+    applier.apply(ApplyBatch { entries: vec![entry], waiters: Vec::new() });
     let (meta, write) = applier.snapshot(Term(1));
     let disk = RealDisk::open(dir.path()).expect("a directory");
     disk.create_dir("snapshot").expect("a directory");

@@ -165,7 +165,7 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
         impostor.stop.clone(),
     );
     let members = vec![(NodeId::new(4), listener.local_addr().to_string())];
-    let (kind, body) = wire::encode(&PeerMessage::Introduction { members });
+    let (kind, body) = wire::encode(&PeerMessage::MemberAddresses { members });
     bounded(async {
         while listener.status().connected.len() < 3 {
             for (_, links) in &stranger.links {

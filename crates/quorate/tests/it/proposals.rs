@@ -138,13 +138,13 @@ async fn explain_names_each_step_of_a_forwarded_proposal() {
             break told.steps.expect("steps were asked for");
         }
     };
-    let has = |wanted: fn(&StepKind) -> bool| steps.iter().any(|step| wanted(&step.what));
+    let has = |wanted: fn(&StepKind) -> bool| steps.iter().any(|step| wanted(&step.kind));
     assert!(has(|step| matches!(step, StepKind::Accepted)), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Forwarded { .. })), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Appended { .. })), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Committed)), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Applied)), "{steps:?}");
-    let acknowledged = steps.iter().filter(|step| matches!(step.what, StepKind::Acknowledged { .. })).count();
+    let acknowledged = steps.iter().filter(|step| matches!(step.kind, StepKind::Acknowledged { .. })).count();
     assert!(acknowledged >= 2, "a quorum has acknowledged before the commit: {steps:?}");
 }
 

@@ -15,7 +15,7 @@ impl Replica {
             return;
         }
         if let Some(level) = self.raft.features_of_all_above(self.level) {
-            self.propose_own(CommandKind::RaiseLevel, Bytes::copy_from_slice(&level.to_bytes()));
+            self.propose_internal(CommandKind::RaiseLevel, Bytes::copy_from_slice(&level.to_bytes()));
             self.level_not_before = self.tick.saturating_add(self.config.forward_retry_ticks);
         }
     }

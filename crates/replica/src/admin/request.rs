@@ -8,7 +8,7 @@ use crate::error::WasApplied;
 
 /// A request about the cluster. Any node accepts it, and the leader carries it out.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ClusterRequest {
+pub enum AdminRequest {
     /// Hand the leadership over to another voter (thesis 3.10).
     Transfer {
         /// The next leader. `None`: the leader chooses the voter that is likely to take over fastest.
@@ -27,36 +27,36 @@ pub enum ClusterRequest {
 
 /// An unanswered request of an operator about the cluster.
 #[derive(Debug)]
-pub(crate) struct ClusterCall {
-    pub(crate) what: ClusterRequest,
-    pub(crate) stage: CallStage,
+pub(crate) struct AdminCall {
+    pub(crate) request: AdminRequest,
+    pub(crate) stage: AdminStage,
 }
 
 /// The stage of a request.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum CallStage {
+pub(crate) enum AdminStage {
     /// The request waits for a leader, or for the next attempt.
     Queued,
     /// The request waits until another membership change is complete.
-    WaitsItsTurn,
+    Blocked,
     /// This node leads, and has passed the request to its Raft core.
-    Begun,
+    Started,
     /// The request was sent to the given leader.
     Sent(NodeId),
     /// This node has handed over its leadership of the given term. The request is answered as soon as a leader of a later term is known.
     SteppedDown(Term),
 }
 
-impl ClusterCall {
+impl AdminCall {
     /// Whether the request still waits in this node's queue, so that it has certainly had no effect.
     pub(crate) fn is_unsent(&self) -> bool {
-        matches!(self.stage, CallStage::Queued | CallStage::WaitsItsTurn)
+        matches!(self.stage, AdminStage::Queued | AdminStage::Blocked)
     }
 }
 
 /// The result of a cluster request. On success, it holds the new leader after a leadership transfer, or the added node (if any) after a membership
 /// change. An added node becomes a voter only after it has caught up.
-pub type ClusterOutcome = Result<Option<NodeId>, ClusterError>;
+pub type AdminResult = Result<Option<NodeId>, ClusterError>;
 
 /// The reason why a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

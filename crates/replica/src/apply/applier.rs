@@ -11,14 +11,14 @@ use quorate_raft::level::Level;
 use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
 use quorate_raft::types::{EntryId, Index, Term};
 
-use crate::apply::divergence::{STATE_MARK_EVERY, StateMark};
-use crate::effect::{Answered, ApplyBatch, Outcome};
+use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum};
+use crate::effect::{ProposalResponse, ApplyBatch, ProposeResult};
 use crate::error::ProposeError;
 use crate::trace::Trace;
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
 use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
-use crate::session::table::{Kept, SessionLimits, Sessions};
+use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::session::codec as session_codec;
 use crate::apply::skip::SkippedEntry;
 use crate::state_machine::{Codec, Context, Snapshot, StateMachine};
@@ -40,9 +40,9 @@ pub struct Applier<S: StateMachine> {
     /// The cluster's feature level: the version of the rules for applying entries. Invariant: the level never decreases.
     level: Level,
     /// The highest feature level (version of the rules for applying entries) that this binary supports.
-    understood: Level,
+    supported: Level,
     /// State marks (state hashes for comparison with the peers) since the last report to the replica.
-    marks: Vec<StateMark>,
+    checksums: Vec<StateChecksum>,
     /// A reused buffer with the encoded reply to the last command, if that command was applied. The reply is copied out only if a waiting caller or
     /// the session tables need it.
     reply: Vec<u8>,
@@ -52,9 +52,9 @@ pub struct Applier<S: StateMachine> {
 
 /// The result of a batch.
 #[derive(Debug)]
-pub struct Applied {
+pub struct ApplyResult {
     /// Answers for local callers.
-    pub answers: Vec<LocalAnswer>,
+    pub responses: Vec<LocalResponse>,
     /// The input that the runtime must pass to the replica.
     pub report: Input,
     /// Set if an entry raised the feature level above the highest level that this binary understands. The later entries were not applied, and their
@@ -64,26 +64,26 @@ pub struct Applied {
 
 /// An answer for a local caller.
 #[derive(Debug)]
-pub struct LocalAnswer {
+pub struct LocalResponse {
     /// The ticket of the caller that gets the answer.
     pub ticket: Ticket,
     /// The reply or the error.
-    pub outcome: Outcome,
+    pub outcome: ProposeResult,
     /// The recorded steps of the proposal so far, if the caller asked for them.
     pub trace: Option<Box<Trace>>,
 }
 
-impl LocalAnswer {
+impl LocalResponse {
     /// Returns the answer for the caller. If the proposal is traced, adds the final step `Applied` to the trace. `now_us` is the node's monotonic
     /// clock in microseconds.
-    pub fn finish(self, now_us: u64) -> Answered {
-        Answered { outcome: self.outcome, trace: self.trace.map(|trace| trace.finish(now_us)) }
+    pub fn finish(self, now_us: u64) -> ProposalResponse {
+        ProposalResponse { outcome: self.outcome, trace: self.trace.map(|trace| trace.finish(now_us)) }
     }
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Creates an applier that has applied no entry. `understood` is the highest feature level of this binary.
-    pub fn new(machine: S, understood: Level, limits: SessionLimits) -> Applier<S> {
+    /// Creates an applier that has applied no entry. `supported` is the highest feature level of this binary.
+    pub fn new(machine: S, supported: Level, limits: SessionLimits) -> Applier<S> {
         Applier {
             machine,
             sessions: Sessions::new(limits),
@@ -93,8 +93,8 @@ impl<S: StateMachine> Applier<S> {
             state_hash: 0,
             membership: None,
             level: Level::FIRST,
-            understood,
-            marks: Vec::new(),
+            supported,
+            checksums: Vec::new(),
             reply: Vec::new(),
             skipped: Vec::new(),
         }
@@ -106,14 +106,14 @@ impl<S: StateMachine> Applier<S> {
         self.skipped = entries;
     }
 
-    /// Applies a batch, and answers each caller in `batch.waiting` once.
+    /// Applies a batch, and answers each caller in `batch.waiters` once.
     ///
     /// # Panics
     /// If the batch does not continue at the end of the last one, and if the state machine panics. Both leave a state that no other node has, so
     /// the node must stop.
-    pub fn apply(&mut self, batch: ApplyBatch) -> Applied {
-        let mut waiting = batch.waiting.into_iter().peekable();
-        let mut answers = Vec::with_capacity(waiting.len());
+    pub fn apply(&mut self, batch: ApplyBatch) -> ApplyResult {
+        let mut waiting = batch.waiters.into_iter().peekable();
+        let mut responses = Vec::with_capacity(waiting.len());
         let mut forwarded = Vec::new();
         let mut unknown_sessions = Vec::new();
         for entry in &batch.entries {
@@ -121,29 +121,29 @@ impl<S: StateMachine> Applier<S> {
                 break;
             }
             let applied = self.apply_entry(entry);
-            let Some(who) = waiting.next_if(|who| who.index == entry.id.index) else {
+            let Some(waiter) = waiting.next_if(|waiter| waiter.index == entry.id.index) else {
                 continue;
             };
             let applied = applied.expect("the entry that a caller waits for holds a command");
             let outcome = applied.map(|()| Bytes::copy_from_slice(&self.reply));
-            if who.forwarded {
-                forwarded.push((who.ticket, outcome));
+            if waiter.forwarded {
+                forwarded.push((waiter.ticket, outcome));
                 continue;
             }
             if outcome == Err(ProposeError::SessionUnknown) {
                 unknown_sessions.extend(session_of(entry));
             }
-            answers.push(LocalAnswer { ticket: who.ticket, outcome, trace: who.trace });
+            responses.push(LocalResponse { ticket: waiter.ticket, outcome, trace: waiter.trace });
         }
         let too_new = self.too_new();
         assert!(
             waiting.next().is_none() || too_new.is_some(),
             "all callers of a batch wait for its entries, in order"
         );
-        let (through, marks) = (self.applied.index, std::mem::take(&mut self.marks));
+        let (through, checksums) = (self.applied.index, std::mem::take(&mut self.checksums));
         let (level, wake_at_ms) = (self.level, self.machine.wake_at_ms());
-        let report = Input::Applied { through, forwarded, unknown_sessions, marks, level, wake_at_ms };
-        Applied { answers, report, too_new }
+        let report = Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms };
+        ApplyResult { responses, report, too_new }
     }
 
     /// The feature level after the last entry.
@@ -153,7 +153,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// The error if the feature level is above the highest level of this binary.
     fn too_new(&self) -> Option<LevelTooNew> {
-        LevelTooNew::check(self.level, self.understood).err()
+        LevelTooNew::check(self.level, self.supported).err()
     }
 
     /// The state machine, for reads.
@@ -199,15 +199,15 @@ impl<S: StateMachine> Applier<S> {
             }
             Payload::Command(bytes) => {
                 self.reply.clear();
-                self.reply.shrink_to(REPLY_KEPT_BYTES);
+                self.reply.shrink_to(REPLY_BUFFER_BYTES);
                 let applied = self.apply_command(bytes);
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
                 self.state_hash = mix_outcome(mix(self.state_hash, entry.id.index.0), outcome);
                 Some(applied)
             }
         };
-        if entry.id.index.0.is_multiple_of(STATE_MARK_EVERY) {
-            self.marks.push(StateMark { index: entry.id.index, hash: self.state_hash });
+        if entry.id.index.0.is_multiple_of(CHECKSUM_INTERVAL) {
+            self.checksums.push(StateChecksum { index: entry.id.index, hash: self.state_hash });
         }
         applied
     }
@@ -227,8 +227,8 @@ impl<S: StateMachine> Applier<S> {
             }
         }
         let Some(request) = request_id else {
-            let kept = self.apply_once(&body, actor, None);
-            return result::<S>(&kept, &body);
+            let cached = self.apply_once(&body, actor, None);
+            return result::<S>(&cached, &body);
         };
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
             return Err(ProposeError::Malformed("sequences of a session start at 1".into()));
@@ -236,20 +236,20 @@ impl<S: StateMachine> Applier<S> {
         // The command hash detects a caller that reuses a request id for a different command. Request ids that a node generates are never reused, so
         // commands with those ids need no hash.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
-        let kept = match self.sessions.look_up(&request, principal, command_hash, self.uptime_ms, age_ms)? {
+        let cached = match self.sessions.look_up(&request, principal, command_hash, self.uptime_ms, age_ms)? {
             None => {
-                let kept = self.apply_once(&body, actor, (!node_session).then(|| request.clone()));
-                self.sessions.record(&request, principal, command_hash, self.uptime_ms, kept.clone());
-                kept
+                let cached = self.apply_once(&body, actor, (!node_session).then(|| request.clone()));
+                self.sessions.record(&request, principal, command_hash, self.uptime_ms, cached.clone());
+                cached
             }
-            Some(kept) => {
-                if let Kept::Reply(reply) = &kept {
+            Some(cached) => {
+                if let CachedReply::Reply(reply) = &cached {
                     self.reply.extend_from_slice(reply);
                 }
-                kept
+                cached
             }
         };
-        result::<S>(&kept, &body)
+        result::<S>(&cached, &body)
     }
 
     fn open_session(
@@ -288,7 +288,7 @@ impl<S: StateMachine> Applier<S> {
         if is_due {
             let context = self.context(None, None);
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.machine.wake(&context))) {
-                let (what, id) = (words(panic.as_ref()), self.applied);
+                let (what, id) = (panic_message(panic.as_ref()), self.applied);
                 resume_unwind(Box::new(format!(
                     "{what}\n`wake` panicked at entry {id}. Every node stops there, at every start. Start all nodes with a corrected binary"
                 )));
@@ -300,23 +300,23 @@ impl<S: StateMachine> Applier<S> {
 
     /// Decodes a command and applies it, unless its entry is skipped. Leaves the reply in `self.reply`. If the state machine panics, the name of the
     /// entry is added to the message of the panic. No other function calls `apply`.
-    fn apply_once(&mut self, body: &Bytes, actor: Option<String>, request_id: Option<RequestId>) -> Kept {
+    fn apply_once(&mut self, body: &Bytes, actor: Option<String>, request_id: Option<RequestId>) -> CachedReply {
         let id = self.applied;
         if self.skipped.iter().any(|skipped| skipped.is(id, body)) {
-            return Kept::Malformed;
+            return CachedReply::Malformed;
         }
         let applied = catch_unwind(AssertUnwindSafe(|| {
-            let Ok(command) = S::Command::decode(body) else { return Kept::Malformed };
+            let Ok(command) = S::Command::decode(body) else { return CachedReply::Malformed };
             let context = self.context(actor, request_id);
             self.machine.apply(&context, command).encode(&mut self.reply);
-            Kept::Reply(self.reply.as_slice().into())
+            CachedReply::Reply(self.reply.as_slice().into())
         }));
         applied.unwrap_or_else(|panic| {
             let name = SkippedEntry::new(id, body);
             resume_unwind(Box::new(format!(
                 "{}\n`apply` panicked at entry {id}. Every node stops there, at every start. Start all nodes with a binary that can apply this \
                  command, or skip the entry on all nodes: NodeBuilder::skip_entry(\"{name}\")",
-                words(panic.as_ref())
+                panic_message(panic.as_ref())
             )))
         })
     }
@@ -367,7 +367,7 @@ impl<S: StateMachine> Applier<S> {
     /// ([`LevelTooNew`]), the call fails before it reads from `source`.
     pub fn restore(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
         assert!(meta.last.index > self.applied.index, "a snapshot never replaces a newer state");
-        LevelTooNew::check(meta.level, self.understood)
+        LevelTooNew::check(meta.level, self.supported)
             .map_err(|too_new| io::Error::new(io::ErrorKind::Unsupported, too_new))?;
         let version = session_codec::read_number(source)?;
         if version != FORMAT_VERSION {
@@ -390,21 +390,21 @@ impl<S: StateMachine> Applier<S> {
         self.applied = meta.last;
         (self.timestamp_ms, self.uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
         self.membership = Some((meta.membership_index, Arc::clone(&meta.membership)));
-        self.marks.clear();
+        self.checksums.clear();
         Ok(())
     }
 
     /// Returns the input that tells the replica which index is applied after [`restore`](Self::restore) has loaded a snapshot.
     pub fn restored(&self) -> Input {
         let through = self.applied.index;
-        let (forwarded, unknown_sessions, marks) = (Vec::new(), Vec::new(), Vec::new());
+        let (forwarded, unknown_sessions, checksums) = (Vec::new(), Vec::new(), Vec::new());
         let wake_at_ms = self.machine.wake_at_ms();
-        Input::Applied { through, forwarded, unknown_sessions, marks, level: self.level, wake_at_ms }
+        Input::Applied { through, forwarded, unknown_sessions, checksums, level: self.level, wake_at_ms }
     }
 }
 
 /// The message of a panic.
-fn words(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message")
 }
@@ -418,12 +418,12 @@ fn session_of(entry: &Entry) -> Option<u128> {
     }
 }
 
-/// Converts the stored answer `kept` into the result for the caller. If the command failed to decode, this function decodes it again to get the error
+/// Converts the stored answer `cached` into the result for the caller. If the command failed to decode, this function decodes it again to get the error
 /// text. The text is not part of the replicated state, because two versions of the program may word it differently.
-fn result<S: StateMachine>(kept: &Kept, body: &Bytes) -> Result<(), ProposeError> {
-    match kept {
-        Kept::Reply(_) => Ok(()),
-        Kept::Malformed => Err(ProposeError::Malformed(match S::Command::decode(body) {
+fn result<S: StateMachine>(cached: &CachedReply, body: &Bytes) -> Result<(), ProposeError> {
+    match cached {
+        CachedReply::Reply(_) => Ok(()),
+        CachedReply::Malformed => Err(ProposeError::Malformed(match S::Command::decode(body) {
             Err(error) => error.what,
             Ok(_) => "it was skipped or refused when it was first applied".into(),
         })),
@@ -440,7 +440,7 @@ fn mix_outcome(state: u64, outcome: Result<&[u8], &ProposeError>) -> u64 {
 }
 
 /// The capacity to which the reply buffer shrinks after a long reply, in bytes.
-const REPLY_KEPT_BYTES: usize = 64 << 10;
+const REPLY_BUFFER_BYTES: usize = 64 << 10;
 /// Seed for the hash of commands.
 const COMMAND_HASH_SEED: u64 = 0x7175_6f72_6174_6501;
 /// The format of the snapshots that this binary writes and reads.

@@ -12,6 +12,6 @@ pub(crate) mod queue;
 pub(crate) mod skip;
 pub(crate) mod timer;
 
-pub use applier::{Applied, Applier, LocalAnswer};
-pub use divergence::{Difference, STATE_MARK_EVERY, StateMark};
+pub use applier::{ApplyResult, Applier, LocalResponse};
+pub use divergence::{Divergence, CHECKSUM_INTERVAL, StateChecksum};
 pub use skip::SkippedEntry;

@@ -6,8 +6,8 @@ use quorate_raft::types::Index;
 
 use crate::config::ReplicaConfig;
 
-/// Tracks the progress of the applier. `through` is the last log index that may be applied, `handed` the last one given to the applier, and `applied`
-/// the last one finished: `applied <= handed <= through`.
+/// Tracks the progress of the applier. `through` is the last log index that may be applied, `dispatched` the last one given to the applier, and `applied`
+/// the last one finished: `applied <= dispatched <= through`.
 ///
 /// Invariant: batches of entries never overlap, and leave a gap only where a snapshot replaces entries. At most `max_apply_inflight` batches of
 /// entries are in flight; the restore of a snapshot may come on top of these.
@@ -16,7 +16,7 @@ pub(crate) struct ApplyQueue {
     /// Entries up to this index may be applied.
     pub(crate) through: Index,
     /// Entries up to this index were handed to the applier.
-    pub(crate) handed: Index,
+    pub(crate) dispatched: Index,
     /// Entries up to this index were applied.
     pub(crate) applied: Index,
     /// The batches that the applier has not finished. For each batch: its last index, and the time at which it was sent to the applier, in microseconds.
@@ -33,11 +33,11 @@ pub(crate) struct ApplyQueue {
 impl ApplyQueue {
     /// An empty queue. `applied` is the last index of the snapshot that the applier starts from.
     pub(crate) fn new(applied: Index) -> ApplyQueue {
-        ApplyQueue { through: applied, handed: applied, applied, ..ApplyQueue::default() }
+        ApplyQueue { through: applied, dispatched: applied, applied, ..ApplyQueue::default() }
     }
 
     /// Whether a snapshot is being installed or restored. Meanwhile the node fetches no other snapshot, which could replace the file in use.
-    pub(crate) fn is_behind_snapshot(&self) -> bool {
+    pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.installing.is_some() || self.restoring > self.applied
     }
 
@@ -52,7 +52,7 @@ impl ApplyQueue {
     pub(crate) fn take_restore(&mut self, now_us: u64) -> Option<Index> {
         let last = self.installing.filter(|last| self.through >= *last)?;
         self.installing = None;
-        self.handed = last;
+        self.dispatched = last;
         self.restoring = last;
         self.inflight.push_back((last, now_us));
         Some(last)
@@ -69,12 +69,12 @@ impl ApplyQueue {
     pub(crate) fn next(&self, config: &ReplicaConfig) -> Option<(Index, Index)> {
         if self.fetching
             || self.installing.is_some()
-            || self.handed == self.through
+            || self.dispatched == self.through
             || self.inflight.len() >= config.max_apply_inflight
         {
             return None;
         }
-        Some((self.handed.next(), self.through.min(self.handed.plus(config.max_apply_batch_len))))
+        Some((self.dispatched.next(), self.through.min(self.dispatched.plus(config.max_apply_batch_len))))
     }
 
     /// The next batch must be read back from the log.
@@ -87,28 +87,28 @@ impl ApplyQueue {
     pub(crate) fn on_fetched(&mut self, first: Option<Index>) -> bool {
         assert!(self.fetching, "a batch for the applier was being read back");
         self.fetching = false;
-        self.installing.is_none() && first == Some(self.handed.next())
+        self.installing.is_none() && first == Some(self.dispatched.next())
     }
 
     /// The entries `first` to `last` are handed to the applier.
-    pub(crate) fn on_handed(&mut self, first: Index, last: Index, now_us: u64) {
+    pub(crate) fn on_dispatched(&mut self, first: Index, last: Index, now_us: u64) {
         assert!(!self.fetching, "no batch overtakes one that is being read back");
-        assert!(first == self.handed.next(), "batches are consecutive");
+        assert!(first == self.dispatched.next(), "batches are consecutive");
         assert!(first <= last && last <= self.through, "only committed and durable entries are applied");
-        self.handed = last;
+        self.dispatched = last;
         self.inflight.push_back((last, now_us));
     }
 
     /// The applier has finished the oldest batch. Returns the time at which the batch was handed over, in microseconds.
     pub(crate) fn on_applied(&mut self, through: Index) -> u64 {
-        let (last, handed_us) =
+        let (last, dispatched_us) =
             self.inflight.pop_front().expect("only a batch that was handed over is applied");
         assert!(last == through, "batches are applied whole and in order");
         assert!(
-            through > self.applied && through <= self.handed,
+            through > self.applied && through <= self.dispatched,
             "applied lies between the last batch and the newest"
         );
         self.applied = through;
-        handed_us
+        dispatched_us
     }
 }

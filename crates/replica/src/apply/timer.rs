@@ -52,7 +52,7 @@ impl Replica {
         if self.next_wake_tick().is_none_or(|tick| tick > self.tick) {
             return;
         }
-        self.timer.wake = Some((self.propose_own(CommandKind::Wake, Bytes::new()), None));
+        self.timer.wake = Some((self.propose_internal(CommandKind::Wake, Bytes::new()), None));
     }
 
     /// Returns the tick at which the leader should propose the log entry that fires the state machine's timer. Returns `None` if this node does not

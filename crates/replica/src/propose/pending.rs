@@ -6,37 +6,37 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use quorate_raft::types::{EntryId, NodeId};
 
-use crate::pending::{Asker, Caller, Callers};
+use crate::pending::{Origin, Pending, PendingRequests};
 use crate::trace::Trace;
 use crate::input::Ticket;
-use crate::session::node_session::OwnSession;
+use crate::session::node_session::NodeSession;
 use crate::request::{CommandEnvelope, RequestId};
 
 /// All unanswered proposals.
 #[derive(Debug)]
 pub(crate) struct Proposals {
-    pub(crate) callers: Callers<Proposal>,
+    pub(crate) callers: PendingRequests<PendingProposal>,
     /// Peer and ticket of each proposal that was forwarded to this node, so that a repeated message adds no duplicate.
     pub(crate) forwarded: BTreeSet<(NodeId, Ticket)>,
     /// The total size of the commands in unanswered proposals, in bytes. Proposals that peers have forwarded do not count.
     pub(crate) bytes: usize,
     /// Proposals that wait for the node's own session to open.
-    pub(crate) unnamed: Vec<u64>,
+    pub(crate) awaiting_id: Vec<u64>,
     /// The session that gives a request id to proposals without one.
-    pub(crate) session: OwnSession,
+    pub(crate) session: NodeSession,
     /// The free part of the block into which local proposals are encoded. Consecutive entries share a block, so they need no allocation
     /// of their own, and the other threads read them from consecutive addresses.
     pub(crate) block: BytesMut,
 }
 
 #[derive(Debug)]
-pub(crate) struct Proposal {
+pub(crate) struct PendingProposal {
     pub(crate) command: Command,
     /// The size of the command's body. For a proposal of a peer, that of the encoded command.
     pub(crate) bytes: usize,
     pub(crate) stage: Stage,
     /// The peers to which the proposal was forwarded. Answers from other peers are ignored.
-    pub(crate) asked: BTreeSet<NodeId>,
+    pub(crate) sent_to: BTreeSet<NodeId>,
     /// Whether the proposal was ever forwarded to a leader or appended by this node. If so, it may still be applied.
     pub(crate) sent: bool,
     /// How many attempts in a row failed because the leader was overloaded.
@@ -51,7 +51,7 @@ pub(crate) struct Proposal {
 #[derive(Debug)]
 pub(crate) enum Command {
     /// The command has no request id yet, and waits for one from the node's own session.
-    Unnamed(CommandEnvelope),
+    AwaitingId(CommandEnvelope),
     /// The command has a request id and is encoded. Each attempt sends the same bytes.
     Encoded {
         /// The encoded envelope.
@@ -67,13 +67,13 @@ pub(crate) enum Stage {
     /// The proposal was not sent yet.
     New,
     /// The proposal was refused, or its entry was replaced. It will be sent again.
-    Refused,
+    Rejected,
     /// The proposal was passed to the Raft core in this turn.
-    Offered,
+    Submitted,
     /// The proposal is in this node's log, with the given entry id.
     Appended(EntryId),
     /// The proposal's entry is committed and was handed to the applier, which reports the outcome to this replica.
-    Handed(EntryId),
+    Dispatched(EntryId),
     /// The proposal was forwarded to the given leader. It is sent again if there is no answer.
     Forwarded(NodeId),
 }
@@ -81,11 +81,11 @@ pub(crate) enum Stage {
 impl Proposals {
     pub(crate) fn new(session: u128) -> Proposals {
         Proposals {
-            callers: Callers::default(),
+            callers: PendingRequests::default(),
             forwarded: BTreeSet::new(),
             bytes: 0,
-            unnamed: Vec::new(),
-            session: OwnSession::new(session),
+            awaiting_id: Vec::new(),
+            session: NodeSession::new(session),
             block: BytesMut::with_capacity(BLOCK_BYTES),
         }
     }
@@ -95,35 +95,35 @@ impl Proposals {
         self.callers.len() - self.forwarded.len()
     }
 
-    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Proposal> {
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut PendingProposal> {
         self.callers.get_mut(number).map(|caller| &mut caller.request)
     }
 
     /// Removes a proposal. The caller of this function must answer it. `None` if it was answered before.
     #[must_use = "a proposal that is taken out must be answered"]
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Caller<Proposal>> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Pending<PendingProposal>> {
         let caller = self.callers.remove(number)?;
-        match caller.asker {
-            Asker::Peer(peer, ticket) => {
+        match caller.origin {
+            Origin::Peer(peer, ticket) => {
                 assert!(self.forwarded.remove(&(peer, ticket)), "each has one ticket")
             }
-            Asker::Local(_) | Asker::Node => self.bytes -= caller.request.bytes,
+            Origin::Local(_) | Origin::Node => self.bytes -= caller.request.bytes,
         }
         if let Command::Encoded { own: Some((session, sequence)), .. } = &caller.request.command {
-            self.session.on_answered(*session, *sequence);
+            self.session.on_completed(*session, *sequence);
         }
         Some(caller)
     }
 
     /// Returns proposal `number` and its encoded command. A proposal without a request id first gets an id from the node's own session. If that
     /// session is not open yet, returns `None` and queues the proposal until the session opens.
-    pub(crate) fn encoded(&mut self, number: u64) -> Option<(&mut Proposal, Bytes)> {
+    pub(crate) fn encoded(&mut self, number: u64) -> Option<(&mut PendingProposal, Bytes)> {
         let proposal = &mut self.callers.get_mut(number).expect("only waiting proposals are sent").request;
         let bytes = match &mut proposal.command {
             Command::Encoded { bytes, .. } => bytes.clone(),
-            Command::Unnamed(envelope) => {
+            Command::AwaitingId(envelope) => {
                 let Some((session, sequence, acknowledged)) = self.session.next_request() else {
-                    self.unnamed.push(number);
+                    self.awaiting_id.push(number);
                     return None;
                 };
                 envelope.request_id = Some(RequestId::Session { session, sequence, acknowledged });

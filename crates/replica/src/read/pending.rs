@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_raft::types::{Index, NodeId};
 
-use crate::pending::Asker;
+use crate::pending::Origin;
 use crate::input::Ticket;
 
 /// The unanswered reads: those of local callers, and the read requests of peers to this leader.
@@ -30,7 +30,7 @@ pub(crate) struct Reads {
 
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Read {
-    pub(crate) asker: Asker,
+    pub(crate) origin: Origin,
     /// The tick at which the read times out. `u64::MAX` for a read of a peer, which has its own timeout.
     pub(crate) deadline: u64,
     /// The time of the read, on the clock that gives entries their timestamps, in milliseconds since 1970; 0 until the leader confirms the read.
@@ -41,7 +41,7 @@ pub(crate) struct Read {
 #[derive(Debug)]
 struct ReadRequest {
     /// The leader that was asked for the read index. It may be this node.
-    of: NodeId,
+    leader: NodeId,
     /// The tick at which the read request is repeated if the leader has not answered.
     resend_at: u64,
     reads: Vec<Read>,
@@ -60,8 +60,8 @@ impl Reads {
     pub(crate) fn push(&mut self, read: Read) {
         let is_first = self.lens == [0, 0];
         self.expiry = if is_first { read.deadline } else { self.expiry.min(read.deadline) };
-        self.lens[usize::from(read.asker.is_peer())] += 1;
-        if read.asker.is_peer() {
+        self.lens[usize::from(read.origin.is_peer())] += 1;
+        if read.origin.is_peer() {
             self.not_before = 0;
         }
         self.waiting.push(read);
@@ -72,8 +72,8 @@ impl Reads {
         !self.waiting.is_empty() && tick >= self.not_before
     }
 
-    /// Starts one read request for all waiting reads. The parameter `of` is the id of the leader to ask.
-    pub(crate) fn ask(&mut self, number: u64, of: NodeId, resend_at: u64) {
+    /// Starts one read request for all waiting reads. The parameter `leader` is the id of the leader to ask.
+    pub(crate) fn start_request(&mut self, number: u64, leader: NodeId, resend_at: u64) {
         let last = self.requests.last_key_value();
         assert!(
             last.is_none_or(|(last, newest)| *last < number && newest.resend_at <= resend_at),
@@ -81,7 +81,7 @@ impl Reads {
         );
         let reads = std::mem::take(&mut self.waiting);
         assert!(!reads.is_empty(), "a read request is sent for at least one read");
-        self.requests.insert(number, ReadRequest { of, resend_at, reads });
+        self.requests.insert(number, ReadRequest { leader, resend_at, reads });
     }
 
     /// Ends request `number`, which asked the leader for a read index on behalf of a group of reads.
@@ -103,9 +103,9 @@ impl Reads {
         };
         let mut peers = Vec::new();
         for read in reads {
-            match read.asker {
-                Asker::Peer(peer, ticket) => peers.push((peer, ticket)),
-                Asker::Local(_) | Asker::Node => local.push(Read { time_ms, ..read }),
+            match read.origin {
+                Origin::Peer(peer, ticket) => peers.push((peer, ticket)),
+                Origin::Local(_) | Origin::Node => local.push(Read { time_ms, ..read }),
             }
         }
         self.lens[1] -= peers.len();
@@ -119,13 +119,13 @@ impl Reads {
     }
 
     /// Whether read request `number` is open and was sent to `node`.
-    pub(crate) fn asked(&self, number: u64, node: NodeId) -> bool {
-        self.requests.get(&number).is_some_and(|request| request.of == node)
+    pub(crate) fn was_sent_to(&self, number: u64, node: NodeId) -> bool {
+        self.requests.get(&number).is_some_and(|request| request.leader == node)
     }
 
-    /// Removes and returns the local reads with the lowest read index, if that index is at most `handed`, the last index given to the applier.
-    pub(crate) fn next_served(&mut self, handed: Index) -> Option<(Index, Vec<Read>)> {
-        let first = self.confirmed.first_entry().filter(|first| *first.key() <= handed)?;
+    /// Removes and returns the local reads with the lowest read index, if that index is at most `dispatched`, the last index given to the applier.
+    pub(crate) fn next_served(&mut self, dispatched: Index) -> Option<(Index, Vec<Read>)> {
+        let first = self.confirmed.first_entry().filter(|first| *first.key() <= dispatched)?;
         self.lens[0] -= first.get().len();
         Some(first.remove_entry())
     }
@@ -133,7 +133,7 @@ impl Reads {
     /// Removes and returns the reads that this node cannot serve without new log entries. These reads have a read index above `last`, the last persisted index.
     ///
     /// If `leaderless` is set, also removes and returns the reads for which this node must still ask a leader for the read index.
-    pub(crate) fn refuse_starved(&mut self, last: Index, leaderless: bool) -> Vec<Read> {
+    pub(crate) fn take_starved(&mut self, last: Index, leaderless: bool) -> Vec<Read> {
         let mut refused: Vec<Read> = self.confirmed.split_off(&last.next()).into_values().flatten().collect();
         if leaderless {
             refused.append(&mut self.waiting);
@@ -169,7 +169,7 @@ impl Reads {
 
     fn forget(&mut self, refused: &[Read]) {
         for read in refused {
-            self.lens[usize::from(read.asker.is_peer())] -= 1;
+            self.lens[usize::from(read.origin.is_peer())] -= 1;
         }
         assert!(self.lens != [0, 0] || self.waiting.is_empty(), "the number of reads is correct");
     }

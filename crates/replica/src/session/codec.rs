@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::wire::command::MAX_KEY_BYTES;
 use crate::request::PrincipalId;
-use crate::session::table::{Answer, Kept, Session, SessionLimits, Sessions};
+use crate::session::table::{ReplyRecord, CachedReply, Session, SessionLimits, Sessions};
 
 /// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of closed sessions, `keys_since_ms`, and the
 /// request keys of each principal.
@@ -17,17 +17,17 @@ pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
     for (id, session) in &tables.sessions {
         out.write_all(&id.to_le_bytes())?;
         write_number(out, session.principal.0)?;
-        write_number(out, session.used)?;
-        write_number(out, session.used_ms)?;
+        write_number(out, session.last_use)?;
+        write_number(out, session.last_use_ms)?;
         write_number(out, session.floor)?;
-        write_number(out, session.answers.len() as u64)?;
-        for (sequence, answer) in session.answers.iter() {
+        write_number(out, session.replies.len() as u64)?;
+        for (sequence, record) in session.replies.iter() {
             write_number(out, *sequence)?;
-            write_answer(out, answer)?;
+            write_record(out, record)?;
         }
     }
-    write_number(out, tables.forgotten.values().map(|ids| ids.len() as u64).sum())?;
-    for (principal, ids) in &tables.forgotten {
+    write_number(out, tables.closed.values().map(|ids| ids.len() as u64).sum())?;
+    for (principal, ids) in &tables.closed {
         for id in ids.iter() {
             out.write_all(&id.to_le_bytes())?;
             write_number(out, principal.0)?;
@@ -42,7 +42,7 @@ pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
         for (uptime_ms, key) in share.by_age.iter() {
             write_number(out, *uptime_ms)?;
             write_bytes(out, key)?;
-            write_answer(out, tables.keys.get(key).expect("each key in the order of age is in the table"))?;
+            write_record(out, tables.keys.get(key).expect("each key in the order of age is in the table"))?;
         }
     }
     Ok(())
@@ -56,18 +56,18 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
     for _ in 0..read_len(source, limits.max_sessions_len)? {
         let id = u128::from_le_bytes(read_array(source)?);
         let principal = PrincipalId(read_number(source)?);
-        let used = (read_number(source)?, read_number(source)?);
-        let mut session = Session::new(principal, used, read_number(source)?);
+        let last_use = (read_number(source)?, read_number(source)?);
+        let mut session = Session::new(principal, last_use, read_number(source)?);
         let len = read_len(source, limits.max_session_replies_len)?;
         for _ in 0..len {
-            session.answers.insert(read_number(source)?, read_answer(source)?);
+            session.replies.insert(read_number(source)?, read_record(source)?);
         }
-        let whole = session.answers.len() == len;
-        if !whole || !tables.restore_session(id, session) {
+        let complete = session.replies.len() == len;
+        if !complete || !tables.restore_session(id, session) {
             return Err(invalid("a session is invalid"));
         }
     }
-    for _ in 0..read_len(source, limits.max_forgotten_len)? {
+    for _ in 0..read_len(source, limits.max_closed_sessions_len)? {
         let id = u128::from_le_bytes(read_array(source)?);
         let principal = PrincipalId(read_number(source)?);
         if tables.sessions.contains_key(&id) || !tables.remember_closed(id, principal) {
@@ -84,7 +84,7 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
         for _ in 0..read_len(source, limits.max_keys_len - tables.keys.len())? {
             let uptime_ms = read_number(source)?;
             let key = read_bytes(source, MAX_KEY_BYTES)?;
-            if !tables.add_key(principal, uptime_ms, key, read_answer(source)?) {
+            if !tables.add_key(principal, uptime_ms, key, read_record(source)?) {
                 return Err(invalid("a key is listed twice or out of order"));
             }
         }
@@ -92,25 +92,25 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
     Ok(tables)
 }
 
-fn write_answer(out: &mut dyn Write, answer: &Answer) -> io::Result<()> {
-    write_number(out, answer.command_hash)?;
-    match &answer.kept {
-        Kept::Reply(reply) => {
+fn write_record(out: &mut dyn Write, record: &ReplyRecord) -> io::Result<()> {
+    write_number(out, record.command_hash)?;
+    match &record.cached {
+        CachedReply::Reply(reply) => {
             out.write_all(&[0])?;
             write_bytes(out, reply)
         }
-        Kept::Malformed => out.write_all(&[1]),
+        CachedReply::Malformed => out.write_all(&[1]),
     }
 }
 
-fn read_answer(source: &mut dyn Read) -> io::Result<Answer> {
+fn read_record(source: &mut dyn Read) -> io::Result<ReplyRecord> {
     let command_hash = read_number(source)?;
-    let kept = match read_array(source)? {
-        [0] => Kept::Reply(read_bytes(source, MAX_REPLY_BYTES)?[..].into()),
-        [1] => Kept::Malformed,
+    let cached = match read_array(source)? {
+        [0] => CachedReply::Reply(read_bytes(source, MAX_REPLY_BYTES)?[..].into()),
+        [1] => CachedReply::Malformed,
         _ => return Err(invalid("unknown kind of answer")),
     };
-    Ok(Answer { command_hash, kept })
+    Ok(ReplyRecord { command_hash, cached })
 }
 
 pub(crate) fn write_number(out: &mut dyn Write, number: u64) -> io::Result<()> {
@@ -135,7 +135,7 @@ fn write_bytes(out: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
 /// Reads a length and that many bytes. Memory grows with the bytes that arrive, not with the announced length.
 fn read_bytes(source: &mut dyn Read, max_bytes: usize) -> io::Result<Bytes> {
     let len = read_len(source, max_bytes)?;
-    let mut bytes = Vec::with_capacity(len.min(READ_AT_ONCE_BYTES));
+    let mut bytes = Vec::with_capacity(len.min(MAX_PREALLOCATION_BYTES));
     source.take(len as u64).read_to_end(&mut bytes)?;
     if bytes.len() < len {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the tables end too early"));
@@ -155,6 +155,6 @@ fn invalid(what: &'static str) -> io::Error {
 }
 
 /// The maximum initial capacity of the buffer in `read_bytes`, so that a corrupt length field cannot cause a large allocation.
-const READ_AT_ONCE_BYTES: usize = 4 << 10;
+const MAX_PREALLOCATION_BYTES: usize = 4 << 10;
 /// The longest reply, in bytes. A longer one would not fit a frame.
 const MAX_REPLY_BYTES: usize = 1 << 30;

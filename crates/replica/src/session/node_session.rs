@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::effect::Outcome;
+use crate::effect::ProposeResult;
 use crate::error::ProposeError;
 use crate::hash::mix;
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
@@ -11,13 +11,13 @@ use crate::request::{CommandEnvelope, CommandKind, RequestId};
 /// The session that the node uses for proposals without a request id. Proposals use it only after the `OpenSession` command was applied. So the error
 /// `SessionUnknown` always means "the cluster has closed the session", and never "the session is not open yet".
 #[derive(Debug)]
-pub(crate) struct OwnSession {
+pub(crate) struct NodeSession {
     pub(crate) id: u128,
     state: State,
-    /// All requests with a sequence below this value are answered. `answered[0]` belongs to this sequence.
+    /// All requests with a sequence below this value are answered. `completed[0]` belongs to this sequence.
     lowest: u64,
     /// For each sequence from `lowest` on: whether its request is answered. Invariant: the first element, if any, is false.
-    answered: VecDeque<bool>,
+    completed: VecDeque<bool>,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -28,9 +28,9 @@ enum State {
     Open,
 }
 
-impl OwnSession {
-    pub(crate) fn new(id: u128) -> OwnSession {
-        OwnSession { id, state: State::Closed, lowest: 1, answered: VecDeque::new() }
+impl NodeSession {
+    pub(crate) fn new(id: u128) -> NodeSession {
+        NodeSession { id, state: State::Closed, lowest: 1, completed: VecDeque::new() }
     }
 
     /// Returns the command that opens the session, or `None` if the session is already open or being opened.
@@ -49,7 +49,7 @@ impl OwnSession {
 
     /// Handles the outcome of the command that opens the session. After a failure the session stays closed. If the cluster has closed a session with
     /// the same id before, the node switches to a new id.
-    pub(crate) fn on_opened(&mut self, outcome: &Outcome) {
+    pub(crate) fn on_opened(&mut self, outcome: &ProposeResult) {
         assert!(self.state == State::Opening, "a session is opened once at a time");
         self.state = if outcome.is_ok() { State::Open } else { State::Closed };
         if *outcome == Err(ProposeError::RequestIdExpired) {
@@ -60,7 +60,7 @@ impl OwnSession {
     /// Allocates the next request id: (session, sequence, acknowledged). All requests up to the sequence `acknowledged` are answered. Returns `None`
     /// if the session is not open.
     pub(crate) fn next_request(&mut self) -> Option<(u128, u64, u64)> {
-        if self.answered.len() >= MAX_SPAN_LEN {
+        if self.completed.len() >= MAX_SPAN_LEN {
             // One old unanswered request prevents the acknowledgement of all later replies. Switch to a new session before the cluster reaches its
             // limit of unacknowledged replies and evicts some.
             self.replace();
@@ -68,27 +68,27 @@ impl OwnSession {
         if self.state != State::Open {
             return None;
         }
-        let sequence = self.lowest + self.answered.len() as u64;
+        let sequence = self.lowest + self.completed.len() as u64;
         let acknowledged = self.lowest - 1;
-        self.answered.push_back(false);
+        self.completed.push_back(false);
         assert!(sequence > acknowledged, "a request is not acknowledged before it is answered");
         Some((self.id, sequence, acknowledged))
     }
 
     /// Marks a request as answered, with a reply or an error. Later requests can then tell the cluster to delete the stored reply.
-    pub(crate) fn on_answered(&mut self, session: u128, sequence: u64) {
+    pub(crate) fn on_completed(&mut self, session: u128, sequence: u64) {
         if session != self.id {
             return;
         }
-        let Some(place) = sequence.checked_sub(self.lowest).and_then(|place| usize::try_from(place).ok())
+        let Some(offset) = sequence.checked_sub(self.lowest).and_then(|offset| usize::try_from(offset).ok())
         else {
             return;
         };
-        let flag = self.answered.get_mut(place).expect("only used sequences are answered");
+        let flag = self.completed.get_mut(offset).expect("only used sequences are answered");
         assert!(!*flag, "a request is answered once");
         *flag = true;
-        while self.answered.front() == Some(&true) {
-            self.answered.pop_front();
+        while self.completed.front() == Some(&true) {
+            self.completed.pop_front();
             self.lowest += 1;
         }
     }
@@ -97,7 +97,7 @@ impl OwnSession {
     pub(crate) fn replace(&mut self) {
         #[expect(clippy::cast_possible_truncation, reason = "the two halves of the id are taken on purpose")]
         let (low, high) = (self.id as u64, (self.id >> 64) as u64);
-        *self = OwnSession::new(u128::from(mix(high, low)) << 64 | u128::from(mix(low, high)));
+        *self = NodeSession::new(u128::from(mix(high, low)) << 64 | u128::from(mix(low, high)));
     }
 }
 

@@ -26,7 +26,7 @@ pub struct SessionLimits {
     ///
     /// Choose this limit so large that an id is dropped only after all requests of its session have arrived. A larger
     /// [`SessionLimits::max_sessions_len`] also helps, because sessions are then closed later.
-    pub max_forgotten_len: usize,
+    pub max_closed_sessions_len: usize,
     /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest sequence is evicted.
     pub max_session_replies_len: usize,
     /// The most bytes of replies of one session, overhead included. Above this limit, the replies with the lowest sequences are evicted.
@@ -46,7 +46,7 @@ impl Default for SessionLimits {
     fn default() -> SessionLimits {
         SessionLimits {
             max_sessions_len: 10_000,
-            max_forgotten_len: 100_000,
+            max_closed_sessions_len: 100_000,
             max_session_replies_len: 262_144,
             max_session_bytes: 64 << 20,
             max_sessions_bytes: 256 << 20,
@@ -59,7 +59,7 @@ impl Default for SessionLimits {
 
 /// The stored answer to a request. It is either the reply of the state machine, or a marker for a malformed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Kept {
+pub enum CachedReply {
     /// The encoded reply.
     Reply(Arc<[u8]>),
     /// The command could not be decoded, or an operator had its entry skipped. The error text is not stored: it may differ between releases, and all
@@ -72,17 +72,17 @@ pub enum Kept {
 pub struct Sessions {
     pub(crate) limits: SessionLimits,
     pub(crate) sessions: BTreeMap<u128, Session>,
-    /// The ids of each principal's open sessions, by `Session::used`. Invariant: no inner map is empty.
+    /// The ids of each principal's open sessions, by `Session::last_use`. Invariant: no inner map is empty.
     by_use: BTreeMap<PrincipalId, BTreeMap<u64, u128>>,
-    /// A counter that orders the sessions by their last use. It equals `Session::used` of the most recently used session.
+    /// A counter that orders the sessions by their last use. It equals `Session::last_use` of the most recently used session.
     pub(crate) uses: u64,
     /// The ids of each principal's closed sessions, the oldest first. None of them is opened again: its requests may have been applied.
-    pub(crate) forgotten: BTreeMap<PrincipalId, SharedQueue<u128>>,
-    /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `forgotten` once, and no open session.
-    forgotten_ids: SharedMap<u128, ()>,
+    pub(crate) closed: BTreeMap<PrincipalId, SharedQueue<u128>>,
+    /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `closed` once, and no open session.
+    closed_ids: SharedMap<u128, ()>,
     /// The total size of the stored replies of all sessions, in bytes.
     bytes: usize,
-    pub(crate) keys: SharedMap<Bytes, Answer>,
+    pub(crate) keys: SharedMap<Bytes, ReplyRecord>,
     /// The request keys of each principal. Invariant: each key of `keys` is in exactly one share.
     pub(crate) key_shares: BTreeMap<PrincipalId, KeyShare>,
     /// [`KeyShare::since_ms`] for the principals that have no share.
@@ -107,22 +107,22 @@ pub(crate) struct KeyShare {
 pub(crate) struct Session {
     pub(crate) principal: PrincipalId,
     /// The value of `Sessions::uses` when the session was last used.
-    pub(crate) used: u64,
+    pub(crate) last_use: u64,
     /// The cluster uptime at which the session was last used.
-    pub(crate) used_ms: u64,
+    pub(crate) last_use_ms: u64,
     /// The replies up to and including this sequence are no longer stored: the client has acknowledged them, or they were evicted.
     pub(crate) floor: u64,
     /// The replies by sequence. Invariant: all are above `floor`.
-    pub(crate) answers: SharedMap<u64, Answer>,
+    pub(crate) replies: SharedMap<u64, ReplyRecord>,
     /// The total size of this session's stored replies, in bytes.
     bytes: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ReplyRecord {
     /// The hash of the command, to detect a request id that is reused for a different command. 0 if a node generated the id.
     pub(crate) command_hash: u64,
-    pub(crate) kept: Kept,
+    pub(crate) cached: CachedReply,
 }
 
 impl Sessions {
@@ -139,16 +139,16 @@ impl Sessions {
     /// were opened again, copies of its old requests would be applied again.
     #[must_use = "a client whose session was closed must be told"]
     pub fn open(&mut self, id: u128, principal: PrincipalId, uptime_ms: u64) -> bool {
-        if self.forgotten_ids.contains_key(&id) {
+        if self.closed_ids.contains_key(&id) {
             return false;
         }
         self.uses += 1;
         let session =
             self.sessions.entry(id).or_insert_with(|| Session::new(principal, (self.uses, uptime_ms), 0));
         let by_use = self.by_use.entry(session.principal).or_default();
-        by_use.remove(&session.used);
-        (session.used, session.used_ms) = (self.uses, uptime_ms);
-        by_use.insert(session.used, id);
+        by_use.remove(&session.last_use);
+        (session.last_use, session.last_use_ms) = (self.uses, uptime_ms);
+        by_use.insert(session.last_use, id);
         if self.sessions.len() > self.limits.max_sessions_len {
             self.close_one(uptime_ms);
         }
@@ -159,22 +159,22 @@ impl Sessions {
 
     fn close_one(&mut self, uptime_ms: u64) {
         let usages = self.by_use.iter().filter_map(|(principal, by_use)| {
-            let (used, id) = by_use.first_key_value()?;
+            let (last_use, id) = by_use.first_key_value()?;
             Some(Usage {
                 principal: *principal,
                 size: by_use.len(),
-                oldest: (self.sessions[id].used_ms, *used),
+                oldest: (self.sessions[id].last_use_ms, *last_use),
             })
         });
         let principal = victim(usages, self.by_use.len(), self.limits.max_sessions_len, uptime_ms);
         let principal = principal.expect("there is a session to close");
         let by_use = self.by_use.get_mut(&principal).expect("the victim has sessions");
-        let (used, id) = by_use.pop_first().expect("no inner map is empty");
+        let (last_use, id) = by_use.pop_first().expect("no inner map is empty");
         if by_use.is_empty() {
             self.by_use.remove(&principal);
         }
         let closed = self.sessions.remove(&id).expect("each session in the order of use is in the table");
-        assert!(closed.used == used, "the order of use is that of the sessions");
+        assert!(closed.last_use == last_use, "the order of use is that of the sessions");
         self.bytes -= closed.bytes;
         self.remember_closed(id, principal);
     }
@@ -194,35 +194,35 @@ impl Sessions {
         command_hash: u64,
         uptime_ms: u64,
         age_ms: u64,
-    ) -> Result<Option<Kept>, ProposeError> {
+    ) -> Result<Option<CachedReply>, ProposeError> {
         match request {
             RequestId::Session { session: id, sequence, acknowledged } => {
                 let session = self.sessions.get_mut(id).ok_or(ProposeError::SessionUnknown)?;
-                session.used_ms = uptime_ms;
-                if session.used != self.uses {
+                session.last_use_ms = uptime_ms;
+                if session.last_use != self.uses {
                     let by_use = self.by_use.entry(session.principal).or_default();
                     by_use
-                        .remove(&session.used)
+                        .remove(&session.last_use)
                         .expect("each open session has its place in the order of use");
                     self.uses += 1;
-                    session.used = self.uses;
-                    by_use.insert(session.used, *id);
+                    session.last_use = self.uses;
+                    by_use.insert(session.last_use, *id);
                 }
                 // A client cannot have received the reply to the request that it is still sending. So cap `acknowledged` below `sequence`.
                 let floor = (*acknowledged).min(sequence.saturating_sub(1));
-                while session.answers.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor) {
+                while session.replies.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor) {
                     self.bytes -= session.evict_lowest();
                 }
                 session.floor = session.floor.max(floor);
                 assert!(session.bytes <= self.bytes, "a session's bytes are part of all sessions' bytes");
-                match session.answers.get(sequence) {
-                    Some(answer) => answer.seen(command_hash),
+                match session.replies.get(sequence) {
+                    Some(record) => record.replay(command_hash),
                     None if *sequence <= session.floor => Err(ProposeError::RequestIdExpired),
                     None => Ok(None),
                 }
             }
             RequestId::Key(key) => match self.keys.get(key) {
-                Some(answer) => answer.seen(command_hash),
+                Some(record) => record.replay(command_hash),
                 None if self.may_have_evicted(principal, uptime_ms, age_ms) => {
                     Err(ProposeError::RequestIdExpired)
                 }
@@ -252,32 +252,32 @@ impl Sessions {
         principal: PrincipalId,
         command_hash: u64,
         uptime_ms: u64,
-        kept: Kept,
+        cached: CachedReply,
     ) {
-        let answer = Answer { command_hash, kept };
+        let record = ReplyRecord { command_hash, cached };
         match request {
             RequestId::Session { session: id, sequence, .. } => {
                 let session = self.sessions.get_mut(id).expect("the session was found before");
                 assert!(*sequence > session.floor, "a request at or below the floor is never applied");
-                let len = answer.len();
+                let len = record.len();
                 session.bytes += len;
                 self.bytes += len;
-                let before = session.answers.insert(*sequence, answer);
+                let before = session.replies.insert(*sequence, record);
                 assert!(before.is_none(), "a request of a session is applied once");
-                while session.answers.len() > self.limits.max_session_replies_len
-                    || (session.bytes > self.limits.max_session_bytes && session.answers.len() > 1)
+                while session.replies.len() > self.limits.max_session_replies_len
+                    || (session.bytes > self.limits.max_session_bytes && session.replies.len() > 1)
                 {
                     self.bytes -= session.evict_lowest();
                 }
                 assert!(
-                    session.answers.len() <= self.limits.max_session_replies_len,
+                    session.replies.len() <= self.limits.max_session_replies_len,
                     "the number of a session's replies is bounded"
                 );
                 while self.bytes > self.limits.max_sessions_bytes && self.shrink_largest(*id) {}
             }
             RequestId::Key(key) => {
                 // The key is a slice of a whole received frame and would keep that frame in memory, so the table gets a copy.
-                let fresh = self.add_key(principal, uptime_ms, Bytes::copy_from_slice(key), answer);
+                let fresh = self.add_key(principal, uptime_ms, Bytes::copy_from_slice(key), record);
                 assert!(fresh, "a request with a key is applied once, in the order of the log");
                 self.trim_keys(principal, uptime_ms);
             }
@@ -318,8 +318,8 @@ impl Sessions {
     fn evict_key(&mut self, principal: PrincipalId) -> bool {
         let share = self.key_shares.get_mut(&principal).expect("only principals with a share lose keys");
         let Some((uptime_ms, key)) = share.by_age.pop_front() else { return false };
-        let answer = self.keys.remove(&key).expect("each key in the order of age is in the table");
-        let bytes = answer.len_with(&key);
+        let record = self.keys.remove(&key).expect("each key in the order of age is in the table");
+        let bytes = record.len_with(&key);
         share.bytes -= bytes;
         self.keys_bytes -= bytes;
         share.since_ms = share.since_ms.max(uptime_ms.saturating_add(1));
@@ -330,8 +330,8 @@ impl Sessions {
     /// `current`, the reply with the highest sequence is never evicted. Returns false if there is nothing to evict.
     fn shrink_largest(&mut self, current: u128) -> bool {
         let spared = |id: u128, session: &Session| {
-            let last = session.answers.last_key_value().filter(|_| id == current);
-            last.map_or(0, |(_, answer)| answer.len())
+            let last = session.replies.last_key_value().filter(|_| id == current);
+            last.map_or(0, |(_, record)| record.len())
         };
         let mut totals: BTreeMap<PrincipalId, usize> = BTreeMap::new();
         for (id, session) in &self.sessions {
@@ -351,18 +351,18 @@ impl Sessions {
 
     /// Remembers the id of a closed session. Returns false if it is remembered already.
     pub(crate) fn remember_closed(&mut self, id: u128, principal: PrincipalId) -> bool {
-        let fresh = self.forgotten_ids.insert(id, ()).is_none();
+        let fresh = self.closed_ids.insert(id, ()).is_none();
         if fresh {
-            self.forgotten.entry(principal).or_default().push_back(id);
+            self.closed.entry(principal).or_default().push_back(id);
         }
-        if self.forgotten_ids.len() > self.limits.max_forgotten_len {
-            let largest = self.forgotten.iter_mut().max_by_key(|(_, ids)| ids.len());
+        if self.closed_ids.len() > self.limits.max_closed_sessions_len {
+            let largest = self.closed.iter_mut().max_by_key(|(_, ids)| ids.len());
             let (&principal, ids) = largest.expect("the table is above its limit");
             let oldest = ids.pop_front().expect("the longest queue is not empty");
             if ids.len() == 0 {
-                self.forgotten.remove(&principal);
+                self.closed.remove(&principal);
             }
-            self.forgotten_ids.remove(&oldest).expect("each closed session is in the set");
+            self.closed_ids.remove(&oldest).expect("each closed session is in the set");
         }
         fresh
     }
@@ -374,11 +374,11 @@ impl Sessions {
 
     /// Restores a session from a snapshot. Returns false if the session is inconsistent or a duplicate.
     pub(crate) fn restore_session(&mut self, id: u128, mut session: Session) -> bool {
-        session.bytes = session.answers.iter().map(|(_, answer)| answer.len()).sum();
-        let above = session.answers.first_key_value().is_none_or(|(lowest, _)| *lowest > session.floor);
+        session.bytes = session.replies.iter().map(|(_, record)| record.len()).sum();
+        let above = session.replies.first_key_value().is_none_or(|(lowest, _)| *lowest > session.floor);
         self.bytes += session.bytes;
         let by_use = self.by_use.entry(session.principal).or_default();
-        let fresh = session.used <= self.uses && by_use.insert(session.used, id).is_none();
+        let fresh = session.last_use <= self.uses && by_use.insert(session.last_use, id).is_none();
         fresh && above && self.sessions.insert(id, session).is_none()
     }
 
@@ -395,38 +395,38 @@ impl Sessions {
         principal: PrincipalId,
         uptime_ms: u64,
         key: Bytes,
-        answer: Answer,
+        record: ReplyRecord,
     ) -> bool {
-        let bytes = answer.len_with(&key);
+        let bytes = record.len_with(&key);
         self.keys_bytes += bytes;
         let share = self.key_share(principal);
         share.bytes += bytes;
         let in_order = uptime_ms >= share.by_age.back().map_or(0, |(before_ms, _)| *before_ms);
         share.by_age.push_back((uptime_ms, key.clone()));
-        self.keys.insert(key, answer).is_none() && in_order
+        self.keys.insert(key, record).is_none() && in_order
     }
 }
 
 impl Session {
     /// A session without replies.
-    pub(crate) fn new(principal: PrincipalId, (used, used_ms): (u64, u64), floor: u64) -> Session {
-        Session { principal, used, used_ms, floor, answers: SharedMap::default(), bytes: 0 }
+    pub(crate) fn new(principal: PrincipalId, (last_use, last_use_ms): (u64, u64), floor: u64) -> Session {
+        Session { principal, last_use, last_use_ms, floor, replies: SharedMap::default(), bytes: 0 }
     }
 
     /// Evicts the reply with the lowest sequence. Returns its length in bytes.
     fn evict_lowest(&mut self) -> usize {
-        let (sequence, answer) = self.answers.pop_first().expect("there is a reply to evict");
-        self.bytes -= answer.len();
+        let (sequence, record) = self.replies.pop_first().expect("there is a reply to evict");
+        self.bytes -= record.len();
         self.floor = self.floor.max(sequence);
-        answer.len()
+        record.len()
     }
 }
 
-impl Answer {
+impl ReplyRecord {
     /// The stored answer for a repeated request, or `IdempotencyConflict` if the request has the same id but a different command.
-    fn seen(&self, command_hash: u64) -> Result<Option<Kept>, ProposeError> {
+    fn replay(&self, command_hash: u64) -> Result<Option<CachedReply>, ProposeError> {
         if self.command_hash == command_hash {
-            Ok(Some(self.kept.clone()))
+            Ok(Some(self.cached.clone()))
         } else {
             Err(ProposeError::IdempotencyConflict)
         }
@@ -434,8 +434,8 @@ impl Answer {
 
     /// The memory that the answer takes, in bytes. It includes the overhead; otherwise a million empty replies would count as 0 bytes.
     fn len(&self) -> usize {
-        let reply = if let Kept::Reply(reply) = &self.kept { reply.len() } else { 0 };
-        ANSWER_OVERHEAD_BYTES + reply
+        let reply = if let CachedReply::Reply(reply) = &self.cached { reply.len() } else { 0 };
+        RECORD_OVERHEAD_BYTES + reply
     }
 
     /// The memory of the answer together with its key, which is stored in the table and in the order of age.
@@ -445,7 +445,7 @@ impl Answer {
 }
 
 /// The estimated memory that a stored answer needs in addition to its reply bytes: for the table entry, the command hash and the buffer.
-const ANSWER_OVERHEAD_BYTES: usize = 96;
+const RECORD_OVERHEAD_BYTES: usize = 96;
 /// The assumed maximum delay between a client sending a request and the leader appending it, in milliseconds. It allows for slow networks, paused
 /// nodes and the search for a leader. A client that does not set `age_ms` can safely retry a request with a key for this long.
 pub const KEY_DELAY_MS: u64 = 30_000;

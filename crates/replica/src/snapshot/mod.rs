@@ -15,7 +15,7 @@ use crate::effect::Effect;
 use crate::input::Chunk;
 use crate::wire::PeerMessage;
 use crate::replica::Replica;
-use crate::snapshot::transfer::Ask;
+use crate::snapshot::transfer::ChunkRequest;
 
 impl Replica {
     /// A snapshot of this node is durable, or was found at its start.
@@ -24,21 +24,21 @@ impl Replica {
         self.snapshot_policy.on_taken(name);
         self.metrics.snapshots_taken += 1;
         self.metrics.snapshot_bytes = name.bytes;
-        self.cut_log();
+        self.compact_log();
     }
 
     /// Compacts the log, but keeps the entries that peers are likely to need.
-    pub(crate) fn cut_log(&mut self) {
+    pub(crate) fn compact_log(&mut self) {
         if self.apply.installing.is_some() {
             // Do not compact the log while a snapshot is being installed. If the installation fails on a full disk, the node still needs its entries.
             return;
         }
-        let keep = self.supplier.pinned();
+        let keep = self.snapshot_server.pinned();
         // If the disk is full, compact even the entries that a slow peer still needs. That peer can fetch the snapshot instead.
         let full = self.raft.is_paused();
         let slowest = if full { Some(Index(u64::MAX)) } else { self.raft.slowest_peer() };
         let pinned = keep.iter().map(|last| last.index).min();
-        let Some(through) = self.snapshot_policy.cut(&self.config, slowest, pinned) else { return };
+        let Some(through) = self.snapshot_policy.compaction_index(&self.config, slowest, pinned) else { return };
         assert!(through <= self.raft.snapshot().index, "the log is removed only up to a snapshot");
         self.effects.push(Effect::Compact { through, keep });
     }
@@ -46,34 +46,34 @@ impl Replica {
     /// Takes a snapshot if one is due. It covers all batches that were handed to the applier.
     pub(crate) fn take_snapshot(&mut self) {
         if self.apply.installing.is_none() && self.snapshot_policy.is_due(&self.config, self.tick) {
-            self.snapshot_policy.on_taking();
+            self.snapshot_policy.on_started();
             self.effects.push(Effect::TakeSnapshot { term: self.raft.term() });
         }
     }
 
     /// Drives snapshot transfers: requests chunks, tells the leader if another node supplies them, and reads the chunks that peers have requested.
-    pub(crate) fn move_chunks(&mut self) {
+    pub(crate) fn drive_transfers(&mut self) {
         if let Some(fetch) = &self.fetcher.fetch {
             let (source, last) = (fetch.source, fetch.last);
-            if !fetch.whole && !self.raft.lacks(last) {
+            if !fetch.complete && !self.raft.lacks(last) {
                 // The log has meanwhile received the entries that the snapshot covers, so the snapshot is not needed.
                 return self.discard_snapshot();
             }
             for chunk in self.fetcher.wanted(&self.config) {
-                self.send(source, PeerMessage::SnapshotAsk { last, chunk });
+                self.send(source, PeerMessage::SnapshotChunkRequest { last, chunk });
             }
-            let due = self.fetch_told_tick + self.config.snapshot_retry_ticks <= self.tick;
+            let due = self.fetch_reported_tick + self.config.snapshot_retry_ticks <= self.tick;
             // The leader can be this node itself, if peers have repaired its log during the snapshot download. A node must not send
             // `SnapshotFetching` to itself.
             let is_elsewhere = |leader: &NodeId| *leader != source && *leader != self.raft.node();
             if let Some(leader) = self.raft.leader().filter(is_elsewhere)
                 && due
             {
-                self.fetch_told_tick = self.tick;
+                self.fetch_reported_tick = self.tick;
                 self.send(leader, PeerMessage::SnapshotFetching { last });
             }
         }
-        while let Some(Ask { to, last, chunk }) = self.supplier.next() {
+        while let Some(ChunkRequest { to, last, chunk }) = self.snapshot_server.next() {
             self.effects.push(Effect::ReadChunk { to, last, chunk });
         }
     }
@@ -81,12 +81,12 @@ impl Replica {
     /// Sends a snapshot chunk to the peer that requested it. If the chunk is missing or damaged, sends `SnapshotGone` instead.
     pub(crate) fn on_chunk_read(&mut self, to: NodeId, last: EntryId, found: Chunk) {
         self.snapshot_policy.wanted |= found == Chunk::Damaged;
-        if let Chunk::Here { name, chunk, bytes } = found {
-            self.supplier.on_read(bytes.len());
+        if let Chunk::Found { name, chunk, bytes } = found {
+            self.snapshot_server.on_read(bytes.len());
             self.metrics.snapshot_bytes_sent += bytes.len() as u64;
             self.send(to, PeerMessage::SnapshotChunk { name, chunk, bytes });
         } else {
-            self.supplier.on_read(0);
+            self.snapshot_server.on_read(0);
             self.send(to, PeerMessage::SnapshotGone { last });
         }
     }
@@ -97,12 +97,12 @@ impl Replica {
         name: SnapshotName,
         next: u64,
         chunks: u64,
-        whole: Option<SnapshotMeta>,
+        meta: Option<SnapshotMeta>,
     ) {
         // Ignore stored snapshot chunks if their transfer has ended: a new transfer may overwrite them on disk.
         let Some(fetch) = self.fetcher.on_stored(name, next, chunks, self.tick) else { return };
-        if let Some(meta) = whole {
-            fetch.whole = true;
+        if let Some(meta) = meta {
+            fetch.complete = true;
             self.raft.step(ready::Input::SnapshotReceived(meta));
         }
     }
@@ -123,7 +123,7 @@ impl Replica {
         self.metrics.snapshots_installed += 1;
         self.apply.on_installing(last.index);
         self.snapshot_policy.on_installed(last);
-        self.retry_cut(Index(0));
+        self.retry_truncated(Index(0));
     }
 
     /// Tells the applier to restore the state from a received snapshot, once its installation is durable.
@@ -136,7 +136,7 @@ impl Replica {
 
     /// Returns the next tick at which snapshot chunks must be sent or requested again.
     pub(crate) fn next_snapshot_tick(&self) -> Option<u64> {
-        if self.supplier.waits_for_credit() {
+        if self.snapshot_server.waits_for_credit() {
             return Some(self.tick + 1);
         }
         self.fetcher.next_tick(&self.config)

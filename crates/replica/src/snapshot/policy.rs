@@ -15,7 +15,7 @@ use crate::config::ReplicaConfig;
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     /// A snapshot is being written. The next one waits for its end.
-    taking: bool,
+    in_progress: bool,
     /// No snapshot is taken before this tick, because the last attempt failed.
     not_before: u64,
     /// Forces a snapshot even if the log has grown little: for example, the newest snapshot is damaged, or a peer needs a newer snapshot.
@@ -23,57 +23,57 @@ pub(crate) struct SnapshotPolicy {
     /// The size of the newest snapshot.
     snapshot_bytes: u64,
     /// Bytes of entries that were handed to the applier since the start.
-    handed_bytes: u64,
+    dispatched_bytes: u64,
     /// The total size of the entries that the applier had received when the newest snapshot was taken. The log's growth is measured from this value.
     taken_bytes: u64,
     entries: u64,
     /// The recent snapshots, oldest first. For each snapshot: its last entry, and the total bytes of entries that the applier had received when the
-    /// snapshot was taken. Invariant: at most `MAX_MARKS_LEN` snapshots.
-    marks: VecDeque<(EntryId, u64)>,
+    /// snapshot was taken. Invariant: at most `MAX_HISTORY_LEN` snapshots.
+    history: VecDeque<(EntryId, u64)>,
 }
 
 impl SnapshotPolicy {
-    pub(crate) fn on_handed(&mut self, entries: &[Entry]) {
+    pub(crate) fn on_dispatched(&mut self, entries: &[Entry]) {
         self.entries += entries.len() as u64;
-        self.handed_bytes += entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
+        self.dispatched_bytes += entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
     }
 
     pub(crate) fn is_due(&self, config: &ReplicaConfig, tick: u64) -> bool {
-        if self.taking || self.entries == 0 && !self.wanted || tick < self.not_before {
+        if self.in_progress || self.entries == 0 && !self.wanted || tick < self.not_before {
             return false;
         }
-        let bytes = self.handed_bytes - self.taken_bytes;
+        let bytes = self.dispatched_bytes - self.taken_bytes;
         let by_bytes = bytes >= config.min_snapshot_log_bytes.max(self.snapshot_bytes);
         let by_entries = self.entries >= config.min_snapshot_entries && bytes >= self.snapshot_bytes / 4;
         self.wanted || by_bytes || by_entries
     }
 
     /// A snapshot is being taken, after all batches that were handed to the applier.
-    pub(crate) fn on_taking(&mut self) {
-        assert!(!self.taking, "one snapshot is taken at a time");
-        self.taking = true;
+    pub(crate) fn on_started(&mut self) {
+        assert!(!self.in_progress, "one snapshot is taken at a time");
+        self.in_progress = true;
         self.wanted = false;
-        self.taken_bytes = self.handed_bytes;
+        self.taken_bytes = self.dispatched_bytes;
         self.entries = 0;
     }
 
     /// A snapshot of this node is durable, or was found at the start.
     pub(crate) fn on_taken(&mut self, name: SnapshotName) {
-        self.taking = false;
-        if self.marks.back().is_some_and(|(newest, _)| newest.index > name.last.index) {
+        self.in_progress = false;
+        if self.history.back().is_some_and(|(newest, _)| newest.index > name.last.index) {
             // While this node was writing snapshot `name`, it installed a newer snapshot from a peer. So `name` is obsolete.
             return;
         }
         self.snapshot_bytes = name.bytes;
-        self.marks.push_back((name.last, self.taken_bytes));
-        if self.marks.len() > MAX_MARKS_LEN {
-            self.marks.pop_front();
+        self.history.push_back((name.last, self.taken_bytes));
+        if self.history.len() > MAX_HISTORY_LEN {
+            self.history.pop_front();
         }
     }
 
     /// The snapshot could not be written. The next attempt is due at `not_before`.
     pub(crate) fn on_failed(&mut self, not_before: u64) {
-        self.taking = false;
+        self.in_progress = false;
         self.wanted = true;
         self.not_before = not_before;
     }
@@ -85,10 +85,10 @@ impl SnapshotPolicy {
 
     /// A snapshot of a peer has replaced the state. Restarts the count of entries and bytes for the next snapshot.
     pub(crate) fn on_installed(&mut self, last: EntryId) {
-        self.taken_bytes = self.handed_bytes;
+        self.taken_bytes = self.dispatched_bytes;
         self.entries = 0;
-        self.marks.clear();
-        self.marks.push_back((last, self.handed_bytes));
+        self.history.clear();
+        self.history.push_back((last, self.dispatched_bytes));
     }
 
     /// Returns the index up to which the log may be compacted.
@@ -98,22 +98,22 @@ impl SnapshotPolicy {
     ///
     /// `pinned` is the oldest snapshot that a peer is fetching. The entries after it are kept too, unless they exceed `max_snapshot_pin_log_bytes`.
     /// Without these entries, the peer would need another snapshot after each transfer and might never catch up.
-    pub(crate) fn cut(
+    pub(crate) fn compaction_index(
         &self,
         config: &ReplicaConfig,
         slowest: Option<Index>,
         pinned: Option<Index>,
     ) -> Option<Index> {
-        let (newest, _) = self.marks.back()?;
-        let before = self.marks.iter().rev().nth(1).map_or(Index(0), |(last, _)| last.index);
-        let cut = slowest.map_or(before, |slowest| slowest.clamp(before, newest.index));
+        let (newest, _) = self.history.back()?;
+        let before = self.history.iter().rev().nth(1).map_or(Index(0), |(last, _)| last.index);
+        let compaction_index = slowest.map_or(before, |slowest| slowest.clamp(before, newest.index));
         let pinned = pinned.filter(|pinned| {
-            let mark = self.marks.iter().rev().find(|(last, _)| last.index <= *pinned);
-            mark.is_some_and(|(_, bytes)| self.handed_bytes - bytes <= config.max_snapshot_pin_log_bytes)
+            let snapshot = self.history.iter().rev().find(|(last, _)| last.index <= *pinned);
+            snapshot.is_some_and(|(_, bytes)| self.dispatched_bytes - bytes <= config.max_snapshot_pin_log_bytes)
         });
-        Some(cut.min(pinned.unwrap_or(cut)))
+        Some(compaction_index.min(pinned.unwrap_or(compaction_index)))
     }
 }
 
 /// The number of recent snapshots that `SnapshotPolicy` tracks. If a peer fetches an older snapshot, log compaction keeps no entries for that peer.
-const MAX_MARKS_LEN: usize = 64;
+const MAX_HISTORY_LEN: usize = 64;

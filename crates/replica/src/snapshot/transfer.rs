@@ -13,7 +13,7 @@ use crate::config::ReplicaConfig;
 
 /// The snapshot that this node fetches. There is at most one.
 #[derive(Debug, Default)]
-pub(crate) struct Fetcher {
+pub(crate) struct SnapshotFetcher {
     pub(crate) fetch: Option<Fetch>,
     /// The disk was full, so this node starts no snapshot transfer before this tick.
     pub(crate) not_before: u64,
@@ -29,23 +29,23 @@ pub(crate) struct Fetch {
     pub(crate) known: Option<(SnapshotName, u64)>,
     /// The number of the first snapshot chunk that is not stored yet.
     stored: u64,
-    /// All snapshot chunks below this number have arrived. Invariant: `come >= stored`.
-    come: u64,
+    /// All snapshot chunks below this number have arrived. Invariant: `received >= stored`.
+    received: u64,
     /// Snapshot chunks that wait for an earlier chunk to arrive, by chunk number. Invariant: each chunk was requested.
-    parked: BTreeMap<u64, Bytes>,
+    out_of_order: BTreeMap<u64, Bytes>,
     /// The number of the next snapshot chunk to request. A timeout resets it to the first missing chunk, until the missing chunks are requested
     /// again. Invariant at all other times: all chunks that have arrived are below this number, and at most `snapshot_window_len` chunks are
     /// requested but not yet stored.
-    asked: u64,
+    requested: u64,
     /// The tick at which the retry timer was last restarted: when the transfer began, a chunk was stored, or missing chunks were requested again.
-    heard_tick: u64,
+    progress_tick: u64,
     /// How many times in a row the wait for the next snapshot chunk has timed out.
     retries: u64,
     /// Whether all chunks are stored and the snapshot was passed to the Raft core.
-    pub(crate) whole: bool,
+    pub(crate) complete: bool,
 }
 
-impl Fetcher {
+impl SnapshotFetcher {
     /// The leader offers a snapshot. Returns whether its transfer starts now. A transfer that is under way continues, even if the new snapshot is
     /// newer: otherwise frequent snapshots would restart it again and again (T26).
     pub(crate) fn on_offer(&mut self, source: NodeId, last: EntryId, tick: u64) -> bool {
@@ -57,12 +57,12 @@ impl Fetcher {
             last,
             known: None,
             stored: 0,
-            come: 0,
-            parked: BTreeMap::new(),
-            asked: 0,
-            heard_tick: tick,
+            received: 0,
+            out_of_order: BTreeMap::new(),
+            requested: 0,
+            progress_tick: tick,
             retries: 0,
-            whole: false,
+            complete: false,
         };
         self.fetch = Some(fetch);
         true
@@ -74,8 +74,8 @@ impl Fetcher {
         // Request only chunk 0 until it is stored: the total number of chunks is unknown before that.
         let through =
             fetch.known.map_or(1, |(_, chunks)| chunks.min(fetch.stored + config.snapshot_window_len));
-        let wanted = (fetch.asked..through).filter(|chunk| !fetch.parked.contains_key(chunk)).collect();
-        fetch.asked = fetch.asked.max(through);
+        let wanted = (fetch.requested..through).filter(|chunk| !fetch.out_of_order.contains_key(chunk)).collect();
+        fetch.requested = fetch.requested.max(through);
         wanted
     }
 
@@ -92,17 +92,17 @@ impl Fetcher {
             Some((known, _)) => known == name,
             None => name.last == fetch.last,
         };
-        let was_asked = (fetch.come..fetch.asked).contains(&chunk) && !fetch.whole;
-        if from != fetch.source || !is_this || !was_asked {
+        let was_requested = (fetch.received..fetch.requested).contains(&chunk) && !fetch.complete;
+        if from != fetch.source || !is_this || !was_requested {
             return Vec::new();
         }
-        fetch.parked.insert(chunk, bytes);
+        fetch.out_of_order.insert(chunk, bytes);
         let mut next = Vec::new();
-        while let Some(bytes) = fetch.parked.remove(&fetch.come) {
-            next.push((fetch.come, bytes));
-            fetch.come += 1;
+        while let Some(bytes) = fetch.out_of_order.remove(&fetch.received) {
+            next.push((fetch.received, bytes));
+            fetch.received += 1;
         }
-        assert!(fetch.parked.keys().all(|parked| *parked < fetch.asked), "only requested chunks are kept");
+        assert!(fetch.out_of_order.keys().all(|out_of_order| *out_of_order < fetch.requested), "only requested chunks are kept");
         next
     }
 
@@ -116,15 +116,15 @@ impl Fetcher {
         tick: u64,
     ) -> Option<&mut Fetch> {
         let is_this = |fetch: &&mut Fetch| {
-            !fetch.whole && fetch.last == name.last && fetch.known.is_none_or(|(known, _)| known == name)
+            !fetch.complete && fetch.last == name.last && fetch.known.is_none_or(|(known, _)| known == name)
         };
         let fetch = self.fetch.as_mut().filter(is_this)?;
         fetch.known = Some((name, chunks));
         fetch.stored = fetch.stored.max(next);
-        fetch.come = fetch.come.max(next);
-        fetch.asked = fetch.asked.max(next);
-        fetch.parked = fetch.parked.split_off(&fetch.come);
-        fetch.heard_tick = tick;
+        fetch.received = fetch.received.max(next);
+        fetch.requested = fetch.requested.max(next);
+        fetch.out_of_order = fetch.out_of_order.split_off(&fetch.received);
+        fetch.progress_tick = tick;
         fetch.retries = 0;
         assert!(fetch.stored <= chunks, "no more chunks are stored than the snapshot has");
         Some(fetch)
@@ -132,20 +132,20 @@ impl Fetcher {
 
     /// Ends an unfinished download of the snapshot `last` from node `from`, because that node no longer has the snapshot.
     pub(crate) fn on_gone(&mut self, from: NodeId, last: EntryId) {
-        self.fetch.take_if(|fetch| fetch.source == from && fetch.last == last && !fetch.whole);
+        self.fetch.take_if(|fetch| fetch.source == from && fetch.last == last && !fetch.complete);
     }
 
     /// After `snapshot_retry_ticks` without progress, marks the missing snapshot chunks to be requested again. After `MAX_RETRIES` failed retries,
     /// ends the transfer, so that another node can offer a snapshot. The stored chunks are kept.
     pub(crate) fn on_tick(&mut self, config: &ReplicaConfig, tick: u64) {
         let Some(fetch) = &mut self.fetch else { return };
-        if fetch.whole || tick < fetch.heard_tick + config.snapshot_retry_ticks {
+        if fetch.complete || tick < fetch.progress_tick + config.snapshot_retry_ticks {
             return;
         }
-        fetch.heard_tick = tick;
+        fetch.progress_tick = tick;
         fetch.retries += 1;
         // Request again only from the first missing snapshot chunk onward. The earlier chunks have arrived, even if they are not on disk yet.
-        fetch.asked = fetch.come;
+        fetch.requested = fetch.received;
         if fetch.retries > MAX_RETRIES {
             self.fetch = None;
         }
@@ -153,16 +153,16 @@ impl Fetcher {
 
     /// The next tick at which a retry is due.
     pub(crate) fn next_tick(&self, config: &ReplicaConfig) -> Option<u64> {
-        let fetch = self.fetch.as_ref().filter(|fetch| !fetch.whole)?;
-        Some(fetch.heard_tick + config.snapshot_retry_ticks)
+        let fetch = self.fetch.as_ref().filter(|fetch| !fetch.complete)?;
+        Some(fetch.progress_tick + config.snapshot_retry_ticks)
     }
 }
 
 /// The sending side of snapshot transfers. It queues the requests of peers for snapshot chunks, and limits the send rate.
 #[derive(Debug, Default)]
-pub(crate) struct Supplier {
-    /// The requests of peers for snapshot chunks, oldest first. Invariant: the queue holds at most `max_snapshot_asks_len` requests.
-    asks: VecDeque<Ask>,
+pub(crate) struct SnapshotServer {
+    /// The requests of peers for snapshot chunks, oldest first. Invariant: the queue holds at most `max_snapshot_requests_len` requests.
+    requests: VecDeque<ChunkRequest>,
     /// The number of snapshot chunks that are being read from disk.
     reading: usize,
     /// How many bytes the rate limit allows to be sent now. Negative after a chunk that was larger than the remaining credit.
@@ -173,20 +173,20 @@ pub(crate) struct Supplier {
 
 /// A peer's request for one chunk of a snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct ChunkRequest {
     pub(crate) to: NodeId,
     pub(crate) last: EntryId,
     pub(crate) chunk: u64,
 }
 
-impl Supplier {
+impl SnapshotServer {
     /// Queues a peer's request for a snapshot chunk. If too many requests are queued, the request is dropped, and the peer repeats it later.
-    pub(crate) fn on_ask(&mut self, ask: Ask, config: &ReplicaConfig, tick: u64) {
-        self.on_fetching(ask.to, ask.last, tick);
-        let of_peer = self.asks.iter().filter(|other| other.to == ask.to).count();
-        let has_room = self.asks.len() < config.max_snapshot_asks_len && of_peer < MAX_ASKS_OF_PEER;
-        if has_room && !self.asks.contains(&ask) {
-            self.asks.push_back(ask);
+    pub(crate) fn on_request(&mut self, request: ChunkRequest, config: &ReplicaConfig, tick: u64) {
+        self.on_fetching(request.to, request.last, tick);
+        let of_peer = self.requests.iter().filter(|other| other.to == request.to).count();
+        let has_capacity = self.requests.len() < config.max_snapshot_requests_len && of_peer < MAX_REQUESTS_PER_PEER;
+        if has_capacity && !self.requests.contains(&request) {
+            self.requests.push_back(request);
         }
     }
 
@@ -207,13 +207,13 @@ impl Supplier {
 
     /// Takes the oldest request for a snapshot chunk from the queue. Returns `None` if the queue is empty, if the limit on the send rate is reached,
     /// or if too many disk reads are running.
-    pub(crate) fn next(&mut self) -> Option<Ask> {
+    pub(crate) fn next(&mut self) -> Option<ChunkRequest> {
         if self.credit_bytes <= 0 || self.reading >= MAX_READS {
             return None;
         }
-        let ask = self.asks.pop_front()?;
+        let request = self.requests.pop_front()?;
         self.reading += 1;
-        Some(ask)
+        Some(request)
     }
 
     /// Records that a snapshot chunk was read from disk, and charges its `bytes` to the rate limit.
@@ -224,7 +224,7 @@ impl Supplier {
 
     /// Whether requests for snapshot chunks are waiting because this node has reached its send rate limit.
     pub(crate) fn waits_for_credit(&self) -> bool {
-        !self.asks.is_empty() && self.credit_bytes <= 0
+        !self.requests.is_empty() && self.credit_bytes <= 0
     }
 
     /// The snapshots that peers fetch.
@@ -236,6 +236,6 @@ impl Supplier {
 /// A node ends a snapshot download after this many retries without progress. It can then fetch a snapshot from another node.
 const MAX_RETRIES: u64 = 3;
 /// The maximum number of queued requests for snapshot chunks from one peer, so that one peer cannot fill the queue that all peers share.
-const MAX_ASKS_OF_PEER: usize = 32;
+const MAX_REQUESTS_PER_PEER: usize = 32;
 /// The maximum number of snapshot chunks that are read from disk at the same time. Each chunk stays in memory until it is sent.
 const MAX_READS: usize = 4;

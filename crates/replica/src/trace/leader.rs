@@ -20,18 +20,18 @@ pub(crate) struct CommittedTrace {
 
 impl Replica {
     /// Adds the new acknowledgements and commits to the traces of proposals, and reports the finished traces to the runtime.
-    pub(crate) fn follow_traces(&mut self) {
+    pub(crate) fn update_traces(&mut self) {
         if self.traced.is_empty() && self.committed_traces.is_empty() {
             return;
         }
         let status = self.raft.status();
         let now_us = self.now.monotonic_us;
-        let leads = self.leads();
+        let leads = self.is_leader();
         let follows = |entry: EntryId| leads && entry.term == status.term;
         for number in std::mem::take(&mut self.traced) {
             let Some(proposal) = self.proposals.get_mut(number) else { continue };
             self.traced.push(number);
-            let (Stage::Appended(entry) | Stage::Handed(entry), Some(trace)) =
+            let (Stage::Appended(entry) | Stage::Dispatched(entry), Some(trace)) =
                 (proposal.stage, &mut proposal.trace)
             else {
                 continue;

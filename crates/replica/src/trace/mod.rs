@@ -25,15 +25,15 @@ impl Trace {
         Trace { node, started_us: now_us, steps: Vec::new() }
     }
 
-    /// Records in the trace that `what` happened to the proposal at the time `now_us`.
-    pub fn add(&mut self, now_us: u64, what: StepKind) {
-        self.steps.push(Step { node: self.node, at_us: now_us.saturating_sub(self.started_us), what });
+    /// Records in the trace that `kind` happened to the proposal at the time `now_us`.
+    pub fn add(&mut self, now_us: u64, kind: StepKind) {
+        self.steps.push(Step { node: self.node, at_us: now_us.saturating_sub(self.started_us), kind });
     }
 
-    /// Records in the trace that `what` happened to the proposal, unless the trace already contains `what`.
-    pub(crate) fn add_once(&mut self, now_us: u64, what: StepKind) {
-        if !self.steps.iter().any(|step| step.what == what) {
-            self.add(now_us, what);
+    /// Records in the trace that `kind` happened to the proposal, unless the trace already contains `kind`.
+    pub(crate) fn add_once(&mut self, now_us: u64, kind: StepKind) {
+        if !self.steps.iter().any(|step| step.kind == kind) {
+            self.add(now_us, kind);
         }
     }
 
@@ -74,7 +74,7 @@ pub struct Step {
     /// The time of the step, in microseconds since the recording node received the proposal.
     pub at_us: u64,
     /// What happened to the proposal in this step.
-    pub what: StepKind,
+    pub kind: StepKind,
 }
 
 /// What happened to a proposal in one recorded step.

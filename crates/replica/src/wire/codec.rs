@@ -7,18 +7,18 @@ use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotName;
 
-use crate::admin::{ClusterError, ClusterRequest};
-use crate::apply::divergence::StateMark;
-use crate::effect::Answered;
+use crate::admin::{ClusterError, AdminRequest};
+use crate::apply::divergence::StateChecksum;
+use crate::effect::ProposalResponse;
 use crate::error::ProposeError;
 use crate::trace::{Step, StepKind};
-use crate::wire::{ForwardAnswer, PeerMessage};
+use crate::wire::{ForwardResponse, PeerMessage};
 use crate::state_machine::DecodeError;
 use crate::wire::fixed::{Reader, Wire, Writer, wire};
 
 /// Encodes a message. Returns the kind of the frame and its body.
 pub fn encode(message: &PeerMessage) -> (u8, Bytes) {
-    let mut out = Writer(BytesMut::with_capacity(BODY_BYTES_ORDINARY));
+    let mut out = Writer(BytesMut::with_capacity(TYPICAL_BODY_BYTES));
     message.put(&mut out);
     let mut body = out.0.freeze();
     let kind = body.split_to(1)[0];
@@ -37,17 +37,17 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
             PeerMessage::Raft(envelope.map_err(|error| DecodeError::new(error.to_string()))?)
         }
         2 => PeerMessage::Forward { proposals: from.take()? },
-        3 => PeerMessage::ForwardReply { answers: from.take()? },
+        3 => PeerMessage::ForwardResponses { responses: from.take()? },
         4 => PeerMessage::ForwardRead { ticket: from.take()? },
-        5 => PeerMessage::ClusterRequest { ticket: from.take()?, request: from.take()? },
+        5 => PeerMessage::AdminRequest { ticket: from.take()?, request: from.take()? },
         6 => PeerMessage::StatusRequest { ticket: from.take()? },
-        7 => PeerMessage::StatusReply { ticket: from.take()?, status: from.rest() },
-        8 => PeerMessage::SnapshotAsk { last: from.take()?, chunk: from.take()? },
+        7 => PeerMessage::StatusResponse { ticket: from.take()?, status: from.rest() },
+        8 => PeerMessage::SnapshotChunkRequest { last: from.take()?, chunk: from.take()? },
         9 => PeerMessage::SnapshotChunk { name: from.take()?, chunk: from.take()?, bytes: from.rest() },
         10 => PeerMessage::SnapshotGone { last: from.take()? },
         11 => PeerMessage::SnapshotFetching { last: from.take()? },
-        12 => PeerMessage::StateMarks { marks: from.take()? },
-        13 => PeerMessage::Introduction { members: from.take()? },
+        12 => PeerMessage::StateChecksums { checksums: from.take()? },
+        13 => PeerMessage::MemberAddresses { members: from.take()? },
         _ => return Err(DecodeError::new(format!("message kind {kind} is not known"))),
     };
     if from.0.is_empty() { Ok(message) } else { Err(DecodeError::new("bytes left over")) }
@@ -62,23 +62,23 @@ impl PeerMessage {
                 out
             }
             PeerMessage::Forward { proposals } => {
-                let bytes = proposals.iter().map(|(_, command, _)| command.len() + BYTES_BESIDE_COMMAND);
+                let bytes = proposals.iter().map(|(_, command, _)| command.len() + FORWARD_OVERHEAD_BYTES);
                 out.0.reserve(bytes.sum());
                 out.variant(2).put(proposals)
             }
-            PeerMessage::ForwardReply { answers } => out.variant(3).put(answers),
+            PeerMessage::ForwardResponses { responses } => out.variant(3).put(responses),
             PeerMessage::ForwardRead { ticket } => out.variant(4).put(ticket),
-            PeerMessage::ClusterRequest { ticket, request } => out.variant(5).put(ticket).put(request),
+            PeerMessage::AdminRequest { ticket, request } => out.variant(5).put(ticket).put(request),
             PeerMessage::StatusRequest { ticket } => out.variant(6).put(ticket),
-            PeerMessage::StatusReply { ticket, status } => out.variant(7).put(ticket).rest(status),
-            PeerMessage::SnapshotAsk { last, chunk } => out.variant(8).put(last).put(chunk),
+            PeerMessage::StatusResponse { ticket, status } => out.variant(7).put(ticket).rest(status),
+            PeerMessage::SnapshotChunkRequest { last, chunk } => out.variant(8).put(last).put(chunk),
             PeerMessage::SnapshotChunk { name, chunk, bytes } => {
                 out.variant(9).put(name).put(chunk).rest(bytes)
             }
             PeerMessage::SnapshotGone { last } => out.variant(10).put(last),
             PeerMessage::SnapshotFetching { last } => out.variant(11).put(last),
-            PeerMessage::StateMarks { marks } => out.variant(12).put(marks),
-            PeerMessage::Introduction { members } => out.variant(13).put(members),
+            PeerMessage::StateChecksums { checksums } => out.variant(12).put(checksums),
+            PeerMessage::MemberAddresses { members } => out.variant(13).put(members),
         };
     }
 }
@@ -93,11 +93,11 @@ impl ProposeError {
     }
 }
 
-wire! { struct StateMark { index, hash } }
+wire! { struct StateChecksum { index, hash } }
 wire! { struct SnapshotName { last, bytes, check } }
 wire! { struct Level { engine, machine } }
-wire! { struct Answered { outcome, trace } }
-wire! { struct Step { node, at_us, what } }
+wire! { struct ProposalResponse { outcome, trace } }
+wire! { struct Step { node, at_us, kind } }
 
 wire! { enum StepKind {
     0 => Accepted,
@@ -108,10 +108,10 @@ wire! { enum StepKind {
     5 => Applied,
 } }
 
-wire! { enum ForwardAnswer {
-    0 => Answered(answered),
+wire! { enum ForwardResponse {
+    0 => Proposal(response),
     1 => ReadIndex { index, time_ms },
-    2 => Cluster(result),
+    2 => Admin(result),
     3 => NotLeader,
     4 => Overloaded,
 } }
@@ -131,7 +131,7 @@ wire! { enum ProposeError {
     11 => Removed,
 } }
 
-wire! { enum ClusterRequest {
+wire! { enum AdminRequest {
     0 => Transfer { to },
     1 => Change(change),
     2 => Join { change, max_level },
@@ -173,6 +173,6 @@ wire! { enum ClusterRefusal {
 } }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.
-const BODY_BYTES_ORDINARY: usize = 192;
+const TYPICAL_BODY_BYTES: usize = 192;
 /// The encoded size of a forwarded proposal without its command, in bytes.
-const BYTES_BESIDE_COMMAND: usize = 17;
+const FORWARD_OVERHEAD_BYTES: usize = 17;

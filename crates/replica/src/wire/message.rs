@@ -5,9 +5,9 @@ use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::types::{EntryId, Index, NodeId};
 
-use crate::admin::{ClusterOutcome, ClusterRequest};
-use crate::apply::divergence::StateMark;
-use crate::effect::Answered;
+use crate::admin::{AdminResult, AdminRequest};
+use crate::apply::divergence::StateChecksum;
+use crate::effect::ProposalResponse;
 use crate::input::Ticket;
 
 /// One message between two nodes.
@@ -21,9 +21,9 @@ pub enum PeerMessage {
         proposals: Vec<(Ticket, Bytes, bool)>,
     },
     /// From the leader: the answers to forwarded proposals, reads and requests of operators.
-    ForwardReply {
+    ForwardResponses {
         /// The ticket of each request, and its answer.
-        answers: Vec<(Ticket, ForwardAnswer)>,
+        responses: Vec<(Ticket, ForwardResponse)>,
     },
     /// Asks the leader for the read index. Many linearizable reads may share one request.
     ForwardRead {
@@ -36,20 +36,20 @@ pub enum PeerMessage {
         ticket: Ticket,
     },
     /// The answer to `StatusRequest`.
-    StatusReply {
+    StatusResponse {
         /// The ticket of the request.
         ticket: Ticket,
         /// The encoded status.
         status: Bytes,
     },
     /// Requests a chunk of a snapshot.
-    SnapshotAsk {
+    SnapshotChunkRequest {
         /// The last entry of the snapshot.
         last: EntryId,
         /// The position of the chunk within the snapshot, counted from 0.
         chunk: u64,
     },
-    /// One chunk of a snapshot, sent to the peer that requested it with `SnapshotAsk`.
+    /// One chunk of a snapshot, sent to the peer that requested it with `SnapshotChunkRequest`.
     SnapshotChunk {
         /// The snapshot that the chunk belongs to.
         name: SnapshotName,
@@ -58,7 +58,7 @@ pub enum PeerMessage {
         /// The content of the chunk, with its checksum.
         bytes: Bytes,
     },
-    /// The answer to `SnapshotAsk` if the snapshot does not exist any more.
+    /// The answer to `SnapshotChunkRequest` if the snapshot does not exist any more.
     SnapshotGone {
         /// The last entry of the snapshot.
         last: EntryId,
@@ -69,21 +69,21 @@ pub enum PeerMessage {
         last: EntryId,
     },
     /// To all members: the sender's newest state hashes. The receiver compares them with its own hashes to detect diverged state machines.
-    StateMarks {
+    StateChecksums {
         /// The sender's state hashes, each with its log index, sorted by that index.
-        marks: Vec<StateMark>,
+        checksums: Vec<StateChecksum>,
     },
     /// Tells a newly connected peer the addresses of all members. The runtime processes this message; the replica ignores it.
-    Introduction {
+    MemberAddresses {
         /// The members with their addresses.
         members: Vec<(NodeId, String)>,
     },
     /// To the leader: a request of an operator. It is sent once and may get lost.
-    ClusterRequest {
+    AdminRequest {
         /// Identifies the request at the sender. The answer carries the same ticket.
         ticket: Ticket,
         /// The requested leadership transfer or membership change.
-        request: ClusterRequest,
+        request: AdminRequest,
     },
 }
 
@@ -93,7 +93,7 @@ impl PeerMessage {
     pub fn is_bulk(&self) -> bool {
         matches!(
             self,
-            PeerMessage::SnapshotAsk { .. }
+            PeerMessage::SnapshotChunkRequest { .. }
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::SnapshotGone { .. }
         )
@@ -102,9 +102,9 @@ impl PeerMessage {
 
 /// The answer of the leader to a request of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ForwardAnswer {
+pub enum ForwardResponse {
     /// The answer to a proposal: the outcome from the state machine or the session tables.
-    Answered(Answered),
+    Proposal(ProposalResponse),
     /// The answer to a read request: the read index.
     ReadIndex {
         /// The index that the read must see.
@@ -113,7 +113,7 @@ pub enum ForwardAnswer {
         time_ms: u64,
     },
     /// The answer to an operator's request for a leadership transfer or a membership change.
-    Cluster(ClusterOutcome),
+    Admin(AdminResult),
     /// The node does not lead, or has lost the leadership after it had appended the proposal. The outcome is unknown: ask the next leader, with the
     /// same request id.
     NotLeader,
@@ -121,14 +121,14 @@ pub enum ForwardAnswer {
     Overloaded,
 }
 
-impl ForwardAnswer {
+impl ForwardResponse {
     /// The approximate size of the answer in a message, in bytes.
     pub(crate) fn bytes_len(&self) -> usize {
-        let ForwardAnswer::Answered(Answered { outcome, trace }) = self else { return ANSWER_BYTES };
+        let ForwardResponse::Proposal(ProposalResponse { outcome, trace }) = self else { return RESPONSE_BYTES };
         let steps = trace.as_ref().map_or(0, Vec::len);
-        ANSWER_BYTES + outcome.as_ref().map_or(0, Bytes::len) + steps * STEP_BYTES
+        RESPONSE_BYTES + outcome.as_ref().map_or(0, Bytes::len) + steps * STEP_BYTES
     }
 }
 
-const ANSWER_BYTES: usize = 24;
+const RESPONSE_BYTES: usize = 24;
 const STEP_BYTES: usize = 33;

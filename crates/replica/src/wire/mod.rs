@@ -14,4 +14,4 @@ mod validate;
 
 pub use codec::{decode, encode};
 pub use command::{MAX_ACTOR_BYTES, MAX_ENVELOPE_BYTES, MAX_KEY_BYTES, MAX_TRACE_BYTES};
-pub use message::{ForwardAnswer, PeerMessage};
+pub use message::{ForwardResponse, PeerMessage};

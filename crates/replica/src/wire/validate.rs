@@ -3,7 +3,7 @@
 
 use quorate_raft::types::NodeId;
 
-use crate::apply::divergence::is_sound;
+use crate::apply::divergence::is_well_formed;
 use crate::wire::PeerMessage;
 use crate::replica::Replica;
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
@@ -11,7 +11,7 @@ use crate::state_machine::DecodeError;
 
 impl Replica {
     /// The reason why no correct peer sends this message, or `None` if the message is valid.
-    pub(crate) fn refute(&self, from: NodeId, message: &PeerMessage) -> Option<&'static str> {
+    pub(crate) fn validate_message(&self, from: NodeId, message: &PeerMessage) -> Option<&'static str> {
         match message {
             PeerMessage::Raft(envelope) => {
                 let fits = envelope.from == from && envelope.to == self.raft.node();
@@ -25,18 +25,18 @@ impl Replica {
                 let all = commands.all(|envelope| envelope.is_ok_and(is_valid));
                 (!all).then_some("a forwarded command is invalid or not allowed for callers")
             }
-            PeerMessage::StateMarks { marks } => (!is_sound(marks))
+            PeerMessage::StateChecksums { checksums } => (!is_well_formed(checksums))
                 .then_some("there are too many state marks, or they are out of order or have wrong indices"),
-            PeerMessage::ForwardReply { .. }
+            PeerMessage::ForwardResponses { .. }
             | PeerMessage::ForwardRead { .. }
             | PeerMessage::StatusRequest { .. }
-            | PeerMessage::StatusReply { .. }
-            | PeerMessage::SnapshotAsk { .. }
+            | PeerMessage::StatusResponse { .. }
+            | PeerMessage::SnapshotChunkRequest { .. }
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::SnapshotFetching { .. }
-            | PeerMessage::Introduction { .. }
-            | PeerMessage::ClusterRequest { .. } => None,
+            | PeerMessage::MemberAddresses { .. }
+            | PeerMessage::AdminRequest { .. } => None,
         }
     }
 }

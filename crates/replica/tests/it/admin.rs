@@ -4,64 +4,64 @@ use quorate_raft::level::Level;
 use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::message::{Ground, Message};
 use quorate_raft::types::{EntryId, Index, NodeId};
-use quorate_replica::admin::{ClusterError, ClusterOutcome, ClusterRequest};
+use quorate_replica::admin::{ClusterError, AdminResult, AdminRequest};
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
-use crate::support::single_node::{ME, PEER, Solo, answer, heartbeat, heartbeat_answer, raft};
+use crate::support::single_node::{ME, PEER, SingleNode, respond, heartbeat, heartbeat_response, raft};
 
 fn ask(ticket: u64, to: Option<u64>) -> Input {
-    let request = ClusterRequest::Transfer { to: to.map(NodeId::new) };
-    Input::Cluster { ticket: Ticket(ticket), request }
+    let request = AdminRequest::Transfer { to: to.map(NodeId::new) };
+    Input::Admin { ticket: Ticket(ticket), request }
 }
 
-/// Drains the sent messages, and returns the receiver and the ticket of each `ClusterRequest` among them.
-fn requests(solo: &mut Solo) -> Vec<(NodeId, Ticket)> {
+/// Drains the sent messages, and returns the receiver and the ticket of each `AdminRequest` among them.
+fn requests(driver: &mut SingleNode) -> Vec<(NodeId, Ticket)> {
     let mut found = Vec::new();
-    for (to, message) in std::mem::take(&mut solo.sent) {
-        if let PeerMessage::ClusterRequest { ticket, .. } = message {
+    for (to, message) in std::mem::take(&mut driver.sent) {
+        if let PeerMessage::AdminRequest { ticket, .. } = message {
             found.push((to, ticket));
         }
     }
     found
 }
 
-fn reply(from: NodeId, ticket: Ticket, result: ClusterOutcome) -> Input {
-    answer(from, ticket, ForwardAnswer::Cluster(result))
+fn reply(from: NodeId, ticket: Ticket, result: AdminResult) -> Input {
+    respond(from, ticket, ForwardResponse::Admin(result))
 }
 
 /// Returns node 1 as the leader of a three-node cluster in term 1. Node 2 has acknowledged all of the leader's entries.
-fn leader_of_three() -> Solo {
-    let mut solo = Solo::new(3, |config| config.proposal_timeout_ticks = 2_000);
-    solo.turn(vec![Input::Campaign]);
-    solo.turn(vec![raft(PEER, 1, Message::VoteResponse { granted: true, wall_ms: 0 })]);
-    solo.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(2) })]);
-    solo.sent.clear();
-    solo
+fn leader_of_three() -> SingleNode {
+    let mut driver = SingleNode::new(3, |config| config.proposal_timeout_ticks = 2_000);
+    driver.turn(vec![Input::Campaign]);
+    driver.turn(vec![raft(PEER, 1, Message::VoteResponse { granted: true, wall_ms: 0 })]);
+    driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(2) })]);
+    driver.sent.clear();
+    driver
 }
 
 #[test]
 fn a_request_goes_to_the_leader_and_its_answer_comes_back_once() {
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![ask(1, Some(3))]);
-    let sent = requests(&mut solo);
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![ask(1, Some(3))]);
+    let sent = requests(&mut driver);
     assert_eq!((sent.len(), sent[0].0), (1, PEER));
     let done = Ok(Some(NodeId::new(3)));
-    solo.turn(vec![reply(NodeId::new(3), sent[0].1, done.clone())]);
-    assert_eq!(solo.cluster_answers, [], "an answer of somebody else is none");
-    solo.turn(vec![reply(PEER, sent[0].1, done.clone()), reply(PEER, sent[0].1, done.clone())]);
-    assert_eq!(solo.cluster_answers, [(Ticket(1), done)]);
+    driver.turn(vec![reply(NodeId::new(3), sent[0].1, done.clone())]);
+    assert_eq!(driver.admin_responses, [], "an answer of somebody else is none");
+    driver.turn(vec![reply(PEER, sent[0].1, done.clone()), reply(PEER, sent[0].1, done.clone())]);
+    assert_eq!(driver.admin_responses, [(Ticket(1), done)]);
 }
 
 #[test]
 fn a_node_that_leads_no_more_is_asked_no_further_and_the_next_leader_is() {
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![ask(1, None)]);
-    let sent = requests(&mut solo);
-    solo.turn(vec![reply(PEER, sent[0].1, Err(ClusterError::NoLeader { leader: None }))]);
-    solo.turn(vec![raft(NodeId::new(3), 2, heartbeat(1, 1))]);
-    solo.tick(100);
-    let again = requests(&mut solo);
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![ask(1, None)]);
+    let sent = requests(&mut driver);
+    driver.turn(vec![reply(PEER, sent[0].1, Err(ClusterError::NoLeader { leader: None }))]);
+    driver.turn(vec![raft(NodeId::new(3), 2, heartbeat(1, 1))]);
+    driver.tick(100);
+    let again = requests(&mut driver);
     assert_eq!(again, [(NodeId::new(3), sent[0].1)]);
 }
 
@@ -69,90 +69,90 @@ fn a_node_that_leads_no_more_is_asked_no_further_and_the_next_leader_is() {
 /// was never sent fails with `NoLeader`.
 #[test]
 fn a_request_without_an_answer_has_an_unknown_outcome_and_one_that_never_left_has_none() {
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![ask(1, None)]);
-    assert_eq!(requests(&mut solo).len(), 1);
-    solo.tick(999);
-    assert_eq!((requests(&mut solo).len(), solo.cluster_answers.len()), (0, 0));
-    solo.tick(1);
-    assert_eq!(solo.cluster_answers, [(Ticket(1), Err(ClusterError::TimedOut))]);
-    let mut alone = Solo::new(3, |_| {});
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![ask(1, None)]);
+    assert_eq!(requests(&mut driver).len(), 1);
+    driver.tick(999);
+    assert_eq!((requests(&mut driver).len(), driver.admin_responses.len()), (0, 0));
+    driver.tick(1);
+    assert_eq!(driver.admin_responses, [(Ticket(1), Err(ClusterError::TimedOut))]);
+    let mut alone = SingleNode::new(3, |_| {});
     alone.turn(vec![ask(1, None)]);
     alone.tick(1_000);
-    assert_eq!(alone.cluster_answers, [(Ticket(1), Err(ClusterError::NoLeader { leader: None }))]);
+    assert_eq!(alone.admin_responses, [(Ticket(1), Err(ClusterError::NoLeader { leader: None }))]);
 }
 
 /// A node may know its leader before the connection to the leader is open. If a request could not be sent for that reason, the node sends it later.
 /// After the request has been sent, the node does not repeat it.
 #[test]
 fn a_request_that_never_left_is_sent_again() {
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![ask(1, Some(3))]);
-    let sent = requests(&mut solo);
-    solo.turn(vec![Input::ClusterUnsent { ticket: sent[0].1 }]);
-    assert_eq!(requests(&mut solo), [], "not at once");
-    solo.tick(100);
-    assert_eq!(requests(&mut solo), sent);
-    solo.tick(800);
-    assert_eq!(requests(&mut solo), [], "the leader may have heard of it");
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![ask(1, Some(3))]);
+    let sent = requests(&mut driver);
+    driver.turn(vec![Input::AdminUnsent { ticket: sent[0].1 }]);
+    assert_eq!(requests(&mut driver), [], "not at once");
+    driver.tick(100);
+    assert_eq!(requests(&mut driver), sent);
+    driver.tick(800);
+    assert_eq!(requests(&mut driver), [], "the leader may have heard of it");
     let done = Ok(Some(NodeId::new(3)));
-    solo.turn(vec![reply(PEER, sent[0].1, done.clone())]);
-    assert_eq!(solo.cluster_answers, [(Ticket(1), done)]);
-    solo.turn(vec![Input::ClusterUnsent { ticket: sent[0].1 }]);
-    assert_eq!(solo.cluster_answers.len(), 1, "what is answered is over");
+    driver.turn(vec![reply(PEER, sent[0].1, done.clone())]);
+    assert_eq!(driver.admin_responses, [(Ticket(1), done)]);
+    driver.turn(vec![Input::AdminUnsent { ticket: sent[0].1 }]);
+    assert_eq!(driver.admin_responses.len(), 1, "what is answered is over");
 }
 
 /// If the request could never be sent, the caller is told that nothing was changed.
 #[test]
 fn a_request_that_never_left_until_its_time_is_over_was_not_accepted() {
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![ask(1, None)]);
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![ask(1, None)]);
     let mut ticks = 0;
-    while solo.cluster_answers.is_empty() {
-        let unsent = requests(&mut solo).into_iter().map(|(_, ticket)| Input::ClusterUnsent { ticket });
+    while driver.admin_responses.is_empty() {
+        let unsent = requests(&mut driver).into_iter().map(|(_, ticket)| Input::AdminUnsent { ticket });
         let unsent = unsent.collect();
-        solo.turn(unsent);
-        solo.tick(1);
+        driver.turn(unsent);
+        driver.tick(1);
         ticks += 1;
         assert!(ticks <= 1_000, "it is given up");
     }
-    assert_eq!(solo.cluster_answers, [(Ticket(1), Err(ClusterError::NoLeader { leader: Some(PEER) }))]);
+    assert_eq!(driver.admin_responses, [(Ticket(1), Err(ClusterError::NoLeader { leader: Some(PEER) }))]);
 }
 
 #[test]
 fn a_leader_that_hands_over_answers_with_who_leads_then() {
-    let mut solo = leader_of_three();
-    solo.turn(vec![ask(1, Some(2))]);
+    let mut driver = leader_of_three();
+    driver.turn(vec![ask(1, Some(2))]);
     let is_word = |(_, message): &&(NodeId, PeerMessage)| matches!(message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::TimeoutNow { .. }));
-    assert_eq!(solo.sent.iter().filter(is_word).count(), 1);
+    assert_eq!(driver.sent.iter().filter(is_word).count(), 1);
     let last = EntryId::new(1, 2);
-    solo.turn(vec![raft(
+    driver.turn(vec![raft(
         PEER,
         2,
         Message::VoteRequest { last, ground: Ground::Operator, two_voters: false },
     )]);
-    assert_eq!(solo.cluster_answers, [], "nobody leads yet");
-    solo.turn(vec![raft(PEER, 2, heartbeat(1, 1))]);
-    assert_eq!(solo.cluster_answers, [(Ticket(1), Ok(Some(PEER)))]);
+    assert_eq!(driver.admin_responses, [], "nobody leads yet");
+    driver.turn(vec![raft(PEER, 2, heartbeat(1, 1))]);
+    assert_eq!(driver.admin_responses, [(Ticket(1), Ok(Some(PEER)))]);
 }
 
 #[test]
 fn what_the_leader_refuses_is_told_with_the_reason() {
-    let mut solo = leader_of_three();
-    solo.turn(vec![ask(1, Some(1)), ask(2, Some(9)), ask(3, Some(3)), ask(4, Some(2))]);
+    let mut driver = leader_of_three();
+    driver.turn(vec![ask(1, Some(1)), ask(2, Some(9)), ask(3, Some(3)), ask(4, Some(2))]);
     let refused = |refusal| Err(ClusterError::Refused(refusal));
     let expected = [
         (Ticket(1), Ok(Some(ME))),
         (Ticket(2), refused(ClusterRefusal::NotVoter(NodeId::new(9)))),
         (Ticket(4), refused(ClusterRefusal::TransferUnderWay { to: NodeId::new(3) })),
     ];
-    assert_eq!(solo.cluster_answers, expected);
+    assert_eq!(driver.admin_responses, expected);
     for _ in 0..10 {
-        solo.turn(vec![raft(PEER, 1, heartbeat_answer(1, 0))]);
-        solo.tick(100);
+        driver.turn(vec![raft(PEER, 1, heartbeat_response(1, 0))]);
+        driver.tick(100);
     }
     let given_up = refused(ClusterRefusal::NotTakenOver { to: NodeId::new(3) });
-    assert_eq!(solo.cluster_answers.last(), Some(&(Ticket(3), given_up)));
+    assert_eq!(driver.admin_responses.last(), Some(&(Ticket(3), given_up)));
 }
 
 /// A peer forwards a request for a leadership transfer, and gets the answer. A follower answers that it is not the leader. A leader answers with the
@@ -160,67 +160,67 @@ fn what_the_leader_refuses_is_told_with_the_reason() {
 #[test]
 fn a_peers_request_is_answered_to_the_peer() {
     let from = NodeId::new(3);
-    for (mut solo, error) in [
-        (Solo::follower(|_| {}), ClusterError::NoLeader { leader: Some(PEER) }),
+    for (mut driver, error) in [
+        (SingleNode::follower(|_| {}), ClusterError::NoLeader { leader: Some(PEER) }),
         (leader_of_three(), ClusterError::Refused(ClusterRefusal::NotVoter(NodeId::new(9)))),
     ] {
-        let request = ClusterRequest::Transfer { to: Some(NodeId::new(9)) };
-        let message = PeerMessage::ClusterRequest { ticket: Ticket(8), request };
-        solo.turn(vec![Input::Received { from, message }]);
-        let answers = vec![(Ticket(8), ForwardAnswer::Cluster(Err(error)))];
-        let reply = PeerMessage::ForwardReply { answers };
-        assert!(solo.sent.contains(&(from, reply)), "{:?}", solo.sent);
+        let request = AdminRequest::Transfer { to: Some(NodeId::new(9)) };
+        let message = PeerMessage::AdminRequest { ticket: Ticket(8), request };
+        driver.turn(vec![Input::Received { from, message }]);
+        let responses = vec![(Ticket(8), ForwardResponse::Admin(Err(error)))];
+        let reply = PeerMessage::ForwardResponses { responses };
+        assert!(driver.sent.contains(&(from, reply)), "{:?}", driver.sent);
     }
 }
 
 #[test]
 fn no_more_requests_wait_than_their_bound() {
-    let mut solo = Solo::new(3, |_| {});
-    solo.turn((1..=65).map(|ticket| ask(ticket, None)).collect());
-    assert_eq!(solo.cluster_answers, [(Ticket(65), Err(ClusterError::Overloaded))]);
+    let mut driver = SingleNode::new(3, |_| {});
+    driver.turn((1..=65).map(|ticket| ask(ticket, None)).collect());
+    assert_eq!(driver.admin_responses, [(Ticket(65), Err(ClusterError::Overloaded))]);
 }
 
 /// A change of the members at the leader: it waits until the leader can start it, and is answered when it is committed.
 #[test]
 fn a_change_of_the_members_is_answered_when_it_is_committed() {
-    let mut solo = Solo::leader(|_| {});
+    let mut driver = SingleNode::leader(|_| {});
     let change = Change::Add { node: None, address: "n2:1".into(), voter: false, replaces: None };
-    solo.turn(vec![Input::Cluster { ticket: Ticket(1), request: ClusterRequest::Change(change) }]);
+    driver.turn(vec![Input::Admin { ticket: Ticket(1), request: AdminRequest::Change(change) }]);
     let done = Ok(Some(NodeId::new(4)));
-    assert_eq!(solo.cluster_answers, [(Ticket(1), done)]);
+    assert_eq!(driver.admin_responses, [(Ticket(1), done)]);
     let remove = Change::Remove { node: ME };
-    solo.turn(vec![Input::Cluster { ticket: Ticket(2), request: ClusterRequest::Change(remove) }]);
+    driver.turn(vec![Input::Admin { ticket: Ticket(2), request: AdminRequest::Change(remove) }]);
     let refused = ClusterError::Refused(ClusterRefusal::LastVoter);
-    assert_eq!(solo.cluster_answers.last(), Some(&(Ticket(2), Err(refused))));
+    assert_eq!(driver.admin_responses.last(), Some(&(Ticket(2), Err(refused))));
 }
 
 /// A membership change waits while an earlier change is in progress. If it is still waiting at its timeout, it is refused.
 #[test]
 fn a_change_of_the_members_waits_its_turn() {
-    let mut solo = leader_of_three();
+    let mut driver = leader_of_three();
     for ticket in 1..=2 {
         let change =
             Change::Add { node: None, address: format!("n{ticket}:1"), voter: false, replaces: None };
-        solo.turn(vec![Input::Cluster { ticket: Ticket(ticket), request: ClusterRequest::Change(change) }]);
+        driver.turn(vec![Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Change(change) }]);
     }
-    solo.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(3) })]);
-    assert_eq!(solo.cluster_answers, [(Ticket(1), Ok(Some(NodeId::new(4))))]);
-    solo.tick(100);
-    solo.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(4) })]);
+    driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(3) })]);
+    assert_eq!(driver.admin_responses, [(Ticket(1), Ok(Some(NodeId::new(4))))]);
+    driver.tick(100);
+    driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(4) })]);
     let second = (Ticket(2), Ok(Some(NodeId::new(5))));
-    assert_eq!(solo.cluster_answers.last(), Some(&second));
+    assert_eq!(driver.admin_responses.last(), Some(&second));
     for ticket in 3..=4 {
         let change =
             Change::Add { node: None, address: format!("n{ticket}:1"), voter: false, replaces: None };
-        solo.turn(vec![Input::Cluster { ticket: Ticket(ticket), request: ClusterRequest::Change(change) }]);
+        driver.turn(vec![Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Change(change) }]);
     }
     for _ in 0..20 {
-        solo.turn(vec![raft(PEER, 1, heartbeat_answer(1, 0))]);
-        solo.tick(100);
+        driver.turn(vec![raft(PEER, 1, heartbeat_response(1, 0))]);
+        driver.tick(100);
     }
     let refused = ClusterError::Refused(ClusterRefusal::UnderWay);
     assert_eq!(
-        solo.cluster_answers[2..],
+        driver.admin_responses[2..],
         [(Ticket(3), Err(ClusterError::TimedOut)), (Ticket(4), Err(refused))]
     );
 }
@@ -228,30 +228,30 @@ fn a_change_of_the_members_waits_its_turn() {
 /// If a leader steps down during a membership change, it does not know whether the change succeeds.
 #[test]
 fn a_change_of_the_members_whose_leader_is_lost_has_an_unknown_outcome() {
-    let mut solo = leader_of_three();
+    let mut driver = leader_of_three();
     let change = Change::Add { node: None, address: "n4:1".into(), voter: false, replaces: None };
-    solo.turn(vec![Input::Cluster { ticket: Ticket(1), request: ClusterRequest::Change(change) }]);
-    assert_eq!(solo.cluster_answers, []);
-    solo.turn(vec![raft(PEER, 2, heartbeat(0, 1))]);
-    assert_eq!(solo.cluster_answers, [(Ticket(1), Err(ClusterError::TimedOut))]);
+    driver.turn(vec![Input::Admin { ticket: Ticket(1), request: AdminRequest::Change(change) }]);
+    assert_eq!(driver.admin_responses, []);
+    driver.turn(vec![raft(PEER, 2, heartbeat(0, 1))]);
+    assert_eq!(driver.admin_responses, [(Ticket(1), Err(ClusterError::TimedOut))]);
 }
 
 /// A node that does not understand the feature level would stop as soon as it has caught up. The leader refuses it before it becomes a member.
 #[test]
 fn a_node_that_understands_too_little_is_refused_by_the_leader() {
-    let mut solo = Solo::leader(|_| {});
+    let mut driver = SingleNode::leader(|_| {});
     let join = |ticket, max_level| {
         let change = Change::Add { node: None, address: "n2:1".into(), voter: false, replaces: None };
-        Input::Cluster { ticket: Ticket(ticket), request: ClusterRequest::Join { change, max_level } }
+        Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Join { change, max_level } }
     };
-    let level = solo.replica.status().level;
+    let level = driver.replica.status().level;
     assert_eq!(level, Level::FIRST, "something was applied");
     let too_low = Level { machine: 0, ..level };
-    solo.turn(vec![join(1, too_low)]);
+    driver.turn(vec![join(1, too_low)]);
     let refusal = ClusterRefusal::LevelTooLow { level, max_level: too_low };
-    assert_eq!(solo.cluster_answers, [(Ticket(1), Err(ClusterError::Refused(refusal)))]);
-    solo.cluster_answers.clear();
-    solo.turn(vec![join(2, level)]);
-    solo.apply();
-    assert!(matches!(solo.cluster_answers[..], [(Ticket(2), Ok(Some(_)))]));
+    assert_eq!(driver.admin_responses, [(Ticket(1), Err(ClusterError::Refused(refusal)))]);
+    driver.admin_responses.clear();
+    driver.turn(vec![join(2, level)]);
+    driver.apply();
+    assert!(matches!(driver.admin_responses[..], [(Ticket(2), Ok(Some(_)))]));
 }

@@ -6,7 +6,7 @@ use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::apply::Applier;
-use quorate_replica::effect::{ApplyBatch, Outcome, Waiting};
+use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
@@ -23,7 +23,7 @@ pub(crate) struct Script {
 
 /// A command in a test script.
 #[derive(Clone, Debug)]
-pub(crate) enum Ask {
+pub(crate) enum CallKind {
     Open(u128),
     /// Adds an amount to the state machine's sum, as a request in a session. Fields: session, sequence, acknowledged sequence, amount.
     Add(u128, u64, u64, u64),
@@ -35,7 +35,7 @@ pub(crate) enum Ask {
     Bad(u128, u64),
 }
 
-use Ask::{Add, Again, Bad, Key, Open};
+use CallKind::{Add, Again, Bad, Key, Open};
 
 impl Script {
     pub(crate) fn new(limits: SessionLimits) -> Script {
@@ -53,7 +53,7 @@ impl Script {
         let members = Entry::bootstrap(Membership::of_voters([NodeId::new(1)]));
         let entry =
             Entry { id: EntryId { term: Term(1), index }, timestamp_ms: at_ms, uptime_ms: at_ms, ..members };
-        self.applier.apply(ApplyBatch { entries: vec![entry], waiting: vec![] });
+        self.applier.apply(ApplyBatch { entries: vec![entry], waiters: vec![] });
         let ((meta, write), mut written) = (self.applier.snapshot(Term(1)), Vec::new());
         write(&mut written).unwrap();
         let mut restored = Applier::new(Tally::default(), Level::FIRST, limits.clone());
@@ -69,12 +69,12 @@ impl Script {
     }
 
     /// Applies one command whose entry has `at_ms` as both its uptime and its timestamp.
-    pub(crate) fn ask(&mut self, at_ms: u64, ask: &Ask) -> Outcome {
+    pub(crate) fn ask(&mut self, at_ms: u64, ask: &CallKind) -> ProposeResult {
         self.ask_by(at_ms, at_ms, ask)
     }
 
     /// Applies one command at uptime `uptime_ms`, when the wall clock shows `timestamp_ms`.
-    pub(crate) fn ask_by(&mut self, timestamp_ms: u64, uptime_ms: u64, ask: &Ask) -> Outcome {
+    pub(crate) fn ask_by(&mut self, timestamp_ms: u64, uptime_ms: u64, ask: &CallKind) -> ProposeResult {
         let command = match ask {
             Open(session) => CommandEnvelope {
                 kind: CommandKind::OpenSession,
@@ -110,14 +110,14 @@ impl Script {
                 CommandEnvelope { principal: self.principal, ..command }.encode().unwrap(),
             ),
         };
-        let waiting = vec![Waiting { index, ticket: Ticket(7), forwarded: false, trace: None }];
-        let mut applied = self.applier.apply(ApplyBatch { entries: vec![entry], waiting });
-        assert_eq!(applied.answers.len(), 1, "each that waits is answered once");
-        applied.answers.remove(0).outcome
+        let waiting = vec![Waiter { index, ticket: Ticket(7), forwarded: false, trace: None }];
+        let mut applied = self.applier.apply(ApplyBatch { entries: vec![entry], waiters: waiting });
+        assert_eq!(applied.responses.len(), 1, "each that waits is answered once");
+        applied.responses.remove(0).outcome
     }
 
     /// Runs `script`, whose steps are (time, command, expected answer). At the end, the applied amounts must add up to `sum`.
-    fn check(limits: SessionLimits, sum: u64, script: &[(u64, Ask, Outcome)]) -> Script {
+    fn check(limits: SessionLimits, sum: u64, script: &[(u64, CallKind, ProposeResult)]) -> Script {
         let mut run = Script::new(limits);
         for (step, (at_ms, ask, expected)) in script.iter().enumerate() {
             assert_eq!(run.ask(*at_ms, ask), *expected, "step {step}: {ask:?}");
@@ -131,11 +131,11 @@ fn keyed(key: &'static str, amount: u64) -> CommandEnvelope {
     envelope(Some(RequestId::Key(Bytes::from_static(key.as_bytes()))), amount)
 }
 
-fn ok(reply: u64) -> Outcome {
+fn ok(reply: u64) -> ProposeResult {
     Ok(Bytes::copy_from_slice(&reply.to_le_bytes()))
 }
 
-fn opened() -> Outcome {
+fn opened() -> ProposeResult {
     Ok(Bytes::new())
 }
 
@@ -263,7 +263,7 @@ fn the_least_recently_used_session_goes_when_there_are_too_many() {
 /// A client opens its session again after the cluster has closed it, and repeats its requests. They must not be applied again.
 #[test]
 fn a_session_that_was_forgotten_is_not_opened_again() {
-    let limits = SessionLimits { max_sessions_len: 1, max_forgotten_len: 2, ..SessionLimits::default() };
+    let limits = SessionLimits { max_sessions_len: 1, max_closed_sessions_len: 2, ..SessionLimits::default() };
     let forgotten = || Err(ProposeError::RequestIdExpired);
     Script::check(
         limits,
@@ -392,7 +392,7 @@ fn the_tables_are_part_of_the_snapshot() {
     let limits = SessionLimits { max_sessions_len: 3, max_keys_len: 2, ..SessionLimits::default() };
     let mut run = Script::new(limits.clone());
     let members = Membership::of_voters([1, 2, 3].map(NodeId::new));
-    run.applier.apply(ApplyBatch { entries: vec![Entry::bootstrap(members)], waiting: vec![] });
+    run.applier.apply(ApplyBatch { entries: vec![Entry::bootstrap(members)], waiters: vec![] });
     let asks = [
         Open(1),
         Open(2),
@@ -497,7 +497,7 @@ fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
 fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
     let limits = SessionLimits {
         max_sessions_len: 10,
-        max_forgotten_len: 10,
+        max_closed_sessions_len: 10,
         max_sessions_bytes: 8 * 104,
         ..SessionLimits::default()
     };

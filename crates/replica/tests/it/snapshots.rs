@@ -14,7 +14,7 @@ use quorate_replica::effect::Effect;
 use quorate_replica::input::{Chunk, Input};
 use quorate_replica::wire::PeerMessage;
 
-use crate::support::single_node::{PEER, Solo, propose, raft};
+use crate::support::single_node::{PEER, SingleNode, propose, raft};
 
 const OTHER: NodeId = NodeId::new(3);
 
@@ -26,54 +26,54 @@ fn often(config: &mut ReplicaConfig) {
 }
 
 /// Proposes and applies `count` commands, one in each turn.
-fn propose_some(solo: &mut Solo, first: u64, count: u64) {
+fn propose_some(driver: &mut SingleNode, first: u64, count: u64) {
     for n in first..first + count {
-        solo.turn(vec![propose(n, None, 1, false)]);
-        solo.apply();
+        driver.turn(vec![propose(n, None, 1, false)]);
+        driver.apply();
     }
 }
 
 /// Returns, as text, the snapshot-related effects that the replica has produced since the last call.
-fn asked(solo: &mut Solo) -> Vec<String> {
-    solo.snapshots.drain(..).map(|effect| format!("{effect:?}")).collect()
+fn asked(driver: &mut SingleNode) -> Vec<String> {
+    driver.snapshots.drain(..).map(|effect| format!("{effect:?}")).collect()
 }
 
-fn taken(solo: &Solo, bytes: u64) -> Input {
-    Input::SnapshotTaken { name: SnapshotName { last: solo.applier.applied(), bytes, check: 0 } }
+fn taken(driver: &SingleNode, bytes: u64) -> Input {
+    Input::SnapshotTaken { name: SnapshotName { last: driver.applier.applied(), bytes, check: 0 } }
 }
 
 /// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later. The larger the last snapshot is, the more the log
 /// must grow before the next snapshot. Known bugs R53, T63.
 #[test]
 fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
-    let mut solo = Solo::leader(often);
-    propose_some(&mut solo, 1, 20);
-    assert_eq!(asked(&mut solo), ["TakeSnapshot { term: t1 }"], "one, although much more has come since");
+    let mut driver = SingleNode::leader(often);
+    propose_some(&mut driver, 1, 20);
+    assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"], "one, although much more has come since");
     let size = 3_000;
-    let done = taken(&solo, size);
-    solo.turn(vec![done]);
-    let effects = asked(&mut solo);
+    let done = taken(&driver, size);
+    driver.turn(vec![done]);
+    let effects = asked(&mut driver);
     assert!(
         effects.len() == 1 && effects[0].starts_with("Compact"),
         "far from {size} bytes came since: {effects:?}"
     );
     let mut count = 0;
-    while solo.snapshots.is_empty() {
+    while driver.snapshots.is_empty() {
         count += 1;
-        propose_some(&mut solo, 100 + count, 1);
+        propose_some(&mut driver, 100 + count, 1);
     }
-    assert_eq!(asked(&mut solo), ["TakeSnapshot { term: t1 }"]);
-    solo.turn(vec![Input::SnapshotFailed]);
-    propose_some(&mut solo, 500, 30);
-    assert_eq!(asked(&mut solo), Vec::<String>::new(), "after a failure it rests for a while");
-    solo.tick(10);
-    assert_eq!(asked(&mut solo), ["TakeSnapshot { term: t1 }"]);
-    let done = taken(&solo, size);
-    solo.turn(vec![done]);
-    asked(&mut solo);
+    assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
+    driver.turn(vec![Input::SnapshotFailed]);
+    propose_some(&mut driver, 500, 30);
+    assert_eq!(asked(&mut driver), Vec::<String>::new(), "after a failure it rests for a while");
+    driver.tick(10);
+    assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
+    let done = taken(&driver, size);
+    driver.turn(vec![done]);
+    asked(&mut driver);
     let mut count = 0;
-    while asked(&mut solo).is_empty() {
-        propose_some(&mut solo, 1_000 + count, 1);
+    while asked(&mut driver).is_empty() {
+        propose_some(&mut driver, 1_000 + count, 1);
         count += 1;
     }
     assert!((20..60).contains(&count), "as much log as the snapshot is long: {count} commands");
@@ -82,30 +82,30 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
 /// The log between the last two snapshots is kept for peers that are a little behind. If a peer fetches a snapshot, all entries after it are kept.
 #[test]
 fn the_log_is_cut_behind_the_slowest_peer_but_not_further_back_than_one_snapshot() {
-    let mut solo = Solo::leader_of(3, often);
-    let cut = |solo: &mut Solo| -> u64 {
-        let through = solo.snapshots.iter().filter_map(|effect| match effect {
+    let mut driver = SingleNode::leader_of(3, often);
+    let cut = |driver: &mut SingleNode| -> u64 {
+        let through = driver.snapshots.iter().filter_map(|effect| match effect {
             Effect::Compact { through, .. } => Some(through.0),
             _ => None,
         });
         through.last().expect("a snapshot lets the log be cut")
     };
     let mut lasts = Vec::new();
-    let behind = solo.replica.raft().last().index.0;
+    let behind = driver.replica.raft().last().index.0;
     for round in 0..4 {
         for n in 0..40 {
-            solo.turn(vec![propose(round * 100 + n + 1, None, 1, false)]);
-            let matched = solo.replica.raft().last().index;
-            solo.turn(vec![raft(PEER, 1, Message::AppendResponse { matched })]);
-            solo.apply();
-            let due = solo.snapshots.iter().any(|effect| matches!(effect, Effect::TakeSnapshot { .. }));
+            driver.turn(vec![propose(round * 100 + n + 1, None, 1, false)]);
+            let matched = driver.replica.raft().last().index;
+            driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched })]);
+            driver.apply();
+            let due = driver.snapshots.iter().any(|effect| matches!(effect, Effect::TakeSnapshot { .. }));
             if due && lasts.len() as u64 == round {
-                solo.apply();
-                lasts.push(solo.applier.applied().index.0);
-                solo.snapshots.clear();
-                let done = taken(&solo, 100);
-                solo.turn(vec![done]);
-                let kept = cut(&mut solo);
+                driver.apply();
+                lasts.push(driver.applier.applied().index.0);
+                driver.snapshots.clear();
+                let done = taken(&driver, 100);
+                driver.turn(vec![done]);
+                let kept = cut(&mut driver);
                 match round {
                     0 => assert_eq!(kept, behind, "the third node is behind it"),
                     1 => assert_eq!(kept, lasts[0], "the third node is behind both"),
@@ -114,7 +114,7 @@ fn the_log_is_cut_behind_the_slowest_peer_but_not_further_back_than_one_snapshot
                 if round == 1 {
                     let last = EntryId::new(1, lasts[0]);
                     let ask = PeerMessage::SnapshotFetching { last };
-                    solo.turn(vec![Input::Received { from: OTHER, message: ask }]);
+                    driver.turn(vec![Input::Received { from: OTHER, message: ask }]);
                 }
             }
         }
@@ -146,21 +146,21 @@ pub(crate) fn chunk(from: NodeId, last: EntryId, chunk: u64) -> Input {
 
 pub(crate) fn stored(last: EntryId, next: u64, chunks: u64) -> Input {
     let whole = (next == chunks).then(|| meta(last));
-    Input::ChunkStored { name: name(last), next, chunks, whole }
+    Input::ChunkStored { name: name(last), next, chunks, meta: whole }
 }
 
 /// Drains the node's sent messages, and returns its requests for snapshot chunks as (peer, chunk number).
-fn wanted(solo: &mut Solo) -> Vec<(u64, u64)> {
-    let asks = solo.sent.drain(..).filter_map(|(to, message)| match message {
-        PeerMessage::SnapshotAsk { chunk, .. } => Some((to.get(), chunk)),
+fn wanted(driver: &mut SingleNode) -> Vec<(u64, u64)> {
+    let asks = driver.sent.drain(..).filter_map(|(to, message)| match message {
+        PeerMessage::SnapshotChunkRequest { chunk, .. } => Some((to.get(), chunk)),
         _ => None,
     });
     asks.collect()
 }
 
 /// Drains the node's snapshot effects, and returns the numbers of the snapshot chunks that the node asked the runtime to store.
-fn kept(solo: &mut Solo) -> Vec<u64> {
-    let kept = solo.snapshots.drain(..).filter_map(|effect| match effect {
+fn kept(driver: &mut SingleNode) -> Vec<u64> {
+    let kept = driver.snapshots.drain(..).filter_map(|effect| match effect {
         Effect::StoreChunk { chunk, .. } => Some(chunk),
         _ => None,
     });
@@ -171,77 +171,77 @@ fn kept(solo: &mut Solo) -> Vec<u64> {
 /// `snapshot_window_len` chunks are in memory. After the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
 #[test]
 fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
-    let mut solo = Solo::follower(often);
-    solo.apply();
+    let mut driver = SingleNode::follower(often);
+    driver.apply();
     let last = EntryId::new(1, 50);
     let offer = |from, term, last| raft(from, term, Message::SnapshotOffer { last });
-    solo.turn(vec![offer(PEER, 1, last)]);
-    assert_eq!(wanted(&mut solo), [(2, 0)], "the first chunk says how many there are");
-    solo.turn(vec![chunk(PEER, last, 0), stored(last, 1, 6)]);
-    assert_eq!((kept(&mut solo), wanted(&mut solo)), (vec![0], vec![(2, 1), (2, 2), (2, 3)]));
-    solo.turn(vec![
+    driver.turn(vec![offer(PEER, 1, last)]);
+    assert_eq!(wanted(&mut driver), [(2, 0)], "the first chunk says how many there are");
+    driver.turn(vec![chunk(PEER, last, 0), stored(last, 1, 6)]);
+    assert_eq!((kept(&mut driver), wanted(&mut driver)), (vec![0], vec![(2, 1), (2, 2), (2, 3)]));
+    driver.turn(vec![
         offer(PEER, 1, EntryId::new(1, 70)),
         chunk(OTHER, last, 1),
         chunk(PEER, EntryId::new(1, 51), 1),
     ]);
-    assert_eq!((kept(&mut solo), wanted(&mut solo)), (vec![], vec![]), "of another node or another snapshot");
-    solo.turn(vec![chunk(PEER, last, 3), chunk(PEER, last, 2), chunk(PEER, last, 2)]);
-    assert_eq!(kept(&mut solo), [], "the first of them is missing");
-    solo.tick(10);
-    assert_eq!(wanted(&mut solo), [(2, 1)], "the others came");
-    solo.turn(vec![chunk(PEER, last, 1), stored(last, 4, 6)]);
-    assert_eq!((kept(&mut solo), wanted(&mut solo)), (vec![1, 2, 3], vec![(2, 4), (2, 5)]));
-    solo.turn(vec![offer(OTHER, 2, EntryId::new(2, 90)), propose(7, None, 3, false)]);
-    assert_eq!(wanted(&mut solo), [], "another node leads now; the old one still has the snapshot");
-    let tells_leader = |solo: &Solo| {
-        solo.sent
+    assert_eq!((kept(&mut driver), wanted(&mut driver)), (vec![], vec![]), "of another node or another snapshot");
+    driver.turn(vec![chunk(PEER, last, 3), chunk(PEER, last, 2), chunk(PEER, last, 2)]);
+    assert_eq!(kept(&mut driver), [], "the first of them is missing");
+    driver.tick(10);
+    assert_eq!(wanted(&mut driver), [(2, 1)], "the others came");
+    driver.turn(vec![chunk(PEER, last, 1), stored(last, 4, 6)]);
+    assert_eq!((kept(&mut driver), wanted(&mut driver)), (vec![1, 2, 3], vec![(2, 4), (2, 5)]));
+    driver.turn(vec![offer(OTHER, 2, EntryId::new(2, 90)), propose(7, None, 3, false)]);
+    assert_eq!(wanted(&mut driver), [], "another node leads now; the old one still has the snapshot");
+    let tells_leader = |driver: &SingleNode| {
+        driver.sent
             .iter()
             .any(|(to, message)| *to == OTHER && matches!(message, PeerMessage::SnapshotFetching { .. }))
     };
-    solo.tick(10);
-    assert!(tells_leader(&solo), "so that it keeps the log behind it");
-    wanted(&mut solo);
-    solo.turn(vec![chunk(PEER, last, 4), chunk(PEER, last, 5), stored(last, 6, 6)]);
-    let effects = asked(&mut solo);
+    driver.tick(10);
+    assert!(tells_leader(&driver), "so that it keeps the log behind it");
+    wanted(&mut driver);
+    driver.turn(vec![chunk(PEER, last, 4), chunk(PEER, last, 5), stored(last, 6, 6)]);
+    let effects = asked(&mut driver);
     assert_eq!(effects.last().map(String::as_str), Some("Restore { last: 1:50 }"), "{effects:?}");
-    let status = solo.replica.status();
-    assert_eq!((status.raft.base, status.raft.commit, status.handed_through), (last, Index(50), Index(50)));
-    solo.turn(vec![Input::Applied {
+    let status = driver.replica.status();
+    assert_eq!((status.raft.base, status.raft.commit, status.dispatched_through), (last, Index(50), Index(50)));
+    driver.turn(vec![Input::Applied {
         through: Index(50),
         forwarded: vec![],
         unknown_sessions: vec![],
-        marks: vec![],
+        checksums: vec![],
         level: Level::FIRST,
         wake_at_ms: None,
     }]);
-    assert_eq!(solo.replica.status().applied_through, Index(50));
-    solo.turn(vec![offer(OTHER, 2, EntryId::new(2, 90))]);
-    assert_eq!(wanted(&mut solo), [(3, 0)], "only then another one");
+    assert_eq!(driver.replica.status().applied_through, Index(50));
+    driver.turn(vec![offer(OTHER, 2, EntryId::new(2, 90))]);
+    assert_eq!(wanted(&mut driver), [(3, 0)], "only then another one");
 }
 
 /// A follower aborts a snapshot transfer if the sending node does not answer, or answers that the snapshot no longer exists. The follower can then
 /// start a new transfer.
 #[test]
 fn a_source_that_is_silent_or_has_nothing_is_given_up() {
-    let mut solo = Solo::follower(often);
+    let mut driver = SingleNode::follower(often);
     let last = EntryId::new(1, 50);
     let offer = |last| raft(PEER, 1, Message::SnapshotOffer { last });
-    solo.turn(vec![offer(last)]);
+    driver.turn(vec![offer(last)]);
     for _ in 0..3 {
-        assert_eq!(wanted(&mut solo), [(2, 0)]);
-        solo.tick(10);
+        assert_eq!(wanted(&mut driver), [(2, 0)]);
+        driver.tick(10);
     }
-    assert_eq!(wanted(&mut solo), [(2, 0)]);
-    solo.tick(10);
-    assert_eq!(wanted(&mut solo), []);
-    solo.turn(vec![offer(EntryId::new(1, 60))]);
-    assert_eq!(wanted(&mut solo), [(2, 0)]);
+    assert_eq!(wanted(&mut driver), [(2, 0)]);
+    driver.tick(10);
+    assert_eq!(wanted(&mut driver), []);
+    driver.turn(vec![offer(EntryId::new(1, 60))]);
+    assert_eq!(wanted(&mut driver), [(2, 0)]);
     let gone = PeerMessage::SnapshotGone { last: EntryId::new(1, 60) };
-    solo.turn(vec![Input::Received { from: PEER, message: gone }, offer(EntryId::new(1, 70))]);
-    assert_eq!(wanted(&mut solo), [(2, 0)]);
-    solo.turn(vec![stored(EntryId::new(1, 60), 1, 1)]);
+    driver.turn(vec![Input::Received { from: PEER, message: gone }, offer(EntryId::new(1, 70))]);
+    assert_eq!(wanted(&mut driver), [(2, 0)]);
+    driver.turn(vec![stored(EntryId::new(1, 60), 1, 1)]);
     assert_eq!(
-        solo.replica.raft().base(),
+        driver.replica.raft().base(),
         EntryId::ZERO,
         "the last chunk of one that was given up changes nothing"
     );
@@ -251,21 +251,21 @@ fn a_source_that_is_silent_or_has_nothing_is_given_up() {
 /// finds a damaged chunk, it takes a new snapshot.
 #[test]
 fn peers_are_served_at_a_bounded_rate() {
-    let mut solo = Solo::leader_of(3, |config| {
+    let mut driver = SingleNode::leader_of(3, |config| {
         often(config);
         config.min_snapshot_log_bytes = 1 << 30;
         config.snapshot_send_bytes_per_tick = 1_000;
-        config.max_snapshot_asks_len = 5;
+        config.max_snapshot_requests_len = 5;
     });
     let last = EntryId::new(1, 2);
-    let ask = |chunk| Input::Received { from: PEER, message: PeerMessage::SnapshotAsk { last, chunk } };
-    solo.turn((0..20).map(ask).collect());
-    assert_eq!(asked(&mut solo), Vec::<String>::new(), "no tick, no credit");
+    let ask = |chunk| Input::Received { from: PEER, message: PeerMessage::SnapshotChunkRequest { last, chunk } };
+    driver.turn((0..20).map(ask).collect());
+    assert_eq!(asked(&mut driver), Vec::<String>::new(), "no tick, no credit");
     let (mut chunks, mut ticks) = (Vec::new(), 0);
     while ticks < 60 {
-        solo.tick(1);
+        driver.tick(1);
         ticks += 1;
-        let reads: Vec<u64> = solo
+        let reads: Vec<u64> = driver
             .snapshots
             .drain(..)
             .filter_map(|effect| match effect {
@@ -274,8 +274,8 @@ fn peers_are_served_at_a_bounded_rate() {
             })
             .collect();
         assert!(reads.len() <= 4, "so many are in memory at most");
-        let found = |chunk| Chunk::Here { name: name(last), chunk, bytes: Bytes::from(vec![0; 5_000]) };
-        solo.turn(
+        let found = |chunk| Chunk::Found { name: name(last), chunk, bytes: Bytes::from(vec![0; 5_000]) };
+        driver.turn(
             reads.iter().map(|chunk| Input::ChunkRead { to: PEER, last, found: found(*chunk) }).collect(),
         );
         chunks.extend(reads.iter().map(|chunk| (*chunk, ticks)));
@@ -286,10 +286,10 @@ fn peers_are_served_at_a_bounded_rate() {
         "the rest is asked for again"
     );
     assert!(chunks[4].1 - chunks[0].1 >= 20, "20,000 bytes take 20 ticks: {chunks:?}");
-    solo.turn(vec![ask(0)]);
-    solo.tick(100);
-    asked(&mut solo);
-    solo.turn(vec![Input::ChunkRead { to: PEER, last, found: Chunk::Damaged }]);
-    assert_eq!(asked(&mut solo), ["TakeSnapshot { term: t1 }"]);
-    assert!(solo.sent.iter().any(|(_, message)| matches!(message, PeerMessage::SnapshotGone { .. })));
+    driver.turn(vec![ask(0)]);
+    driver.tick(100);
+    asked(&mut driver);
+    driver.turn(vec![Input::ChunkRead { to: PEER, last, found: Chunk::Damaged }]);
+    assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
+    assert!(driver.sent.iter().any(|(_, message)| matches!(message, PeerMessage::SnapshotGone { .. })));
 }

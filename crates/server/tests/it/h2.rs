@@ -12,7 +12,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_machine::{AccessChange, Command, Hash, Principal};
 use quorate_server::{RunningServer, ServerConfig};
-use quorate_tls::issue::{Authority, from_now};
+use quorate_tls::issue::{CertificateAuthority, valid_for};
 use quorate_tls::{ClientTls, Holder, Stream};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -53,8 +53,8 @@ impl Secure {
         let cluster = Cluster::one_with(|config| {
             let root = config.node.data_dir.parent().unwrap();
             let (node, client) = (root.join("node"), root.join("client"));
-            let authority = Authority::create(root, "test").unwrap();
-            authority.issue(&Holder::Node(1), &[], from_now(Duration::from_secs(86_400)), &node).unwrap();
+            let authority = CertificateAuthority::create(root, "test").unwrap();
+            authority.issue(&Holder::Node(1), &[], valid_for(Duration::from_secs(86_400)), &node).unwrap();
             std::fs::create_dir(&client).unwrap();
             std::fs::copy(node.join("ca.crt"), client.join("ca.crt")).unwrap();
             tls = Some(ClientTls::open(&client).unwrap());

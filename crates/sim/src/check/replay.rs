@@ -76,7 +76,7 @@ impl Replay {
             let len = rest.iter().take_while(|entry| entry.id.index <= *index).count();
             let (entries, behind) = rest.split_at(len);
             rest = behind;
-            applier.apply(ApplyBatch { entries: entries.to_vec(), waiting: Vec::new() });
+            applier.apply(ApplyBatch { entries: entries.to_vec(), waiters: Vec::new() });
             assert!(applier.applied().index == *index, "what a node has applied was seen when it did");
             compare(*index, sighting, hashes_of(&applier), "a state that applied the whole log")?;
         }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use quorate_raft::types::NodeId;
-use quorate_replica::admin::ClusterRequest;
+use quorate_replica::admin::AdminRequest;
 
 use crate::clock::TICK_US;
 use crate::event::Event;
@@ -309,7 +309,7 @@ impl Ambush {
 
     fn hand_over(&mut self, scene: &mut Scene, members: &mut BTreeMap<NodeId, Member>) {
         let leader = members.get_mut(&self.leader).expect("it leads");
-        leader.on_cluster(scene, ClusterRequest::Transfer { to: Some(self.successor) });
+        leader.on_cluster(scene, AdminRequest::Transfer { to: Some(self.successor) });
     }
 
     fn set_ticks(

@@ -13,12 +13,12 @@ use quorate_raft::message::{Envelope, Ground, Message, Standing};
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::status::Status;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::admin::ClusterRequest;
-use quorate_replica::apply::{STATE_MARK_EVERY, StateMark};
-use quorate_replica::effect::Answered;
+use quorate_replica::admin::AdminRequest;
+use quorate_replica::apply::{CHECKSUM_INTERVAL, StateChecksum};
+use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::Ticket;
 use quorate_replica::wire;
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 
 use crate::event::Event;
@@ -88,15 +88,15 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMess
             raft(from, status, status.term.0 + 1, claim)
         }
         10 => {
-            let near = status.commit.0 / STATE_MARK_EVERY + rng.below(4);
-            let mark = StateMark { index: Index(near * STATE_MARK_EVERY), hash: rng.next_u64() };
-            PeerMessage::StateMarks { marks: vec![mark] }
+            let near = status.commit.0 / CHECKSUM_INTERVAL + rng.below(4);
+            let mark = StateChecksum { index: Index(near * CHECKSUM_INTERVAL), hash: rng.next_u64() };
+            PeerMessage::StateChecksums { checksums: vec![mark] }
         }
         11 => {
-            let answered = Answered { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
-            PeerMessage::ForwardReply { answers: vec![(ticket, ForwardAnswer::Answered(answered))] }
+            let answered = ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
+            PeerMessage::ForwardResponses { responses: vec![(ticket, ForwardResponse::Proposal(answered))] }
         }
-        12 => PeerMessage::SnapshotAsk { last: EntryId::new(last.term.0, number), chunk: number },
+        12 => PeerMessage::SnapshotChunkRequest { last: EntryId::new(last.term.0, number), chunk: number },
         13 => PeerMessage::SnapshotFetching { last: EntryId::new(last.term.0, number) },
         14 => {
             let name = SnapshotName { last, bytes: number, check: 0 };
@@ -105,11 +105,11 @@ fn lie(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMess
         _ => {
             let node = NodeId::new(1_000_000);
             let request = match rng.below(3) {
-                0 => ClusterRequest::Transfer { to: Some(node) },
-                1 => ClusterRequest::Change(Change::Promote { node }),
-                _ => ClusterRequest::Change(Change::Remove { node }),
+                0 => AdminRequest::Transfer { to: Some(node) },
+                1 => AdminRequest::Change(Change::Promote { node }),
+                _ => AdminRequest::Change(Change::Remove { node }),
             };
-            PeerMessage::ClusterRequest { ticket, request }
+            PeerMessage::AdminRequest { ticket, request }
         }
     }
 }

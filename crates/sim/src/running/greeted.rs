@@ -40,9 +40,9 @@ impl Greeted {
         {
             (self.is_told, self.has_reacted) = (true, false);
             self.lost = Some((envelope.term, id));
-        } else if let Input::Linked { peer, .. } = input {
+        } else if let Input::Connected { peer, .. } = input {
             self.accepted_by.insert(*peer);
-        } else if let Input::OlderStart { .. } = input {
+        } else if let Input::StaleStart { .. } = input {
             (self.is_told, self.has_reacted) = (true, false);
         } else if let Input::Tick { elapsed } = input {
             self.ticks += elapsed;

@@ -46,7 +46,7 @@ impl Running {
                 scene.mark(node, || {
                     format!("is refused by {peer} as start {}: it knows start {}", start.number, known.number)
                 });
-                self.take(scene, Input::OlderStart { peer, known: known.number });
+                self.take(scene, Input::StaleStart { peer, known: known.number });
                 return false;
             }
             Err(LogError::OtherIncarnation { .. }) => {
@@ -61,7 +61,7 @@ impl Running {
         let welcome = self.identity.admit(peer, other.claim(), true);
         if welcome.is_ok() {
             scene.line(node, || format!("is accepted by {peer} as start {}", start.number));
-            self.take(scene, Input::Linked { peer, start: start.number });
+            self.take(scene, Input::Connected { peer, start: start.number });
         }
         welcome.is_ok()
     }

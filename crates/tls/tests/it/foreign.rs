@@ -76,8 +76,8 @@ fn mismatches<T>(
     let outcomes = cases.iter().map(|(dir, expected)| {
         (open(dir).map_or_else(|error| error.to_string(), |_| "accepted".to_owned()), expected)
     });
-    let wrong = outcomes.filter(|(outcome, expected)| !outcome.contains(**expected));
-    wrong.map(|(outcome, expected)| format!("expected {expected:?}, got {outcome:?}")).collect()
+    let invalid = outcomes.filter(|(outcome, expected)| !outcome.contains(**expected));
+    invalid.map(|(outcome, expected)| format!("expected {expected:?}, got {outcome:?}")).collect()
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use quorate_tls::issue::{Authority, from_now};
+use quorate_tls::issue::{CertificateAuthority, valid_for};
 use quorate_tls::{ClientTls, Holder, Stream, Tls};
 use rustls::pki_types::ServerName;
 use tempfile::TempDir;
@@ -17,14 +17,14 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// A certificate authority for tests, with a temporary directory for its certificates.
 struct Issuer {
-    authority: Authority,
+    authority: CertificateAuthority,
     dir: TempDir,
 }
 
 impl Issuer {
     fn new(domain: &str) -> Issuer {
         let dir = tempfile::tempdir().expect("a directory");
-        Issuer { authority: Authority::create(dir.path(), domain).expect("an authority"), dir }
+        Issuer { authority: CertificateAuthority::create(dir.path(), domain).expect("an authority"), dir }
     }
 
     fn directory(&self, holder: &Holder, valid: RangeInclusive<SystemTime>) -> PathBuf {
@@ -34,7 +34,7 @@ impl Issuer {
     }
 
     fn node(&self, id: u64) -> Tls {
-        Tls::open(&self.directory(&Holder::Node(id), from_now(DAY))).expect("a valid directory")
+        Tls::open(&self.directory(&Holder::Node(id), valid_for(DAY))).expect("a valid directory")
     }
 }
 
@@ -56,7 +56,7 @@ async fn refusal(node: &Tls, caller: &ClientTls) -> String {
             let _ = stream.read_u8().await;
         }
     };
-    let accepting = async { node.accept_node(far).await.map(|(_, shown)| shown.holder) };
+    let accepting = async { node.accept_node(far).await.map(|(_, certificate)| certificate.holder) };
     let (accepted, ()) = tokio::join!(accepting, async {
         tokio::time::timeout(Duration::from_secs(60), call).await.expect("the node answers");
     });
@@ -82,14 +82,14 @@ async fn a_node_refuses_wrong_certificates() {
     std::fs::create_dir(&without).expect("a directory");
     std::fs::copy(ours.dir.path().join("ca.crt"), without.join("ca.crt")).expect("it is copied");
     let cases = [
-        (caller(&ours, two.clone(), from_now(DAY)), "accepted node 2"),
+        (caller(&ours, two.clone(), valid_for(DAY)), "accepted node 2"),
         (caller(&ours, two.clone(), now - 2 * DAY..=now - DAY), "has expired"),
         (caller(&ours, two.clone(), now + DAY..=now + 2 * DAY), "not valid yet"),
-        (caller(&other, two.clone(), from_now(DAY)), "has not signed"),
+        (caller(&other, two.clone(), valid_for(DAY)), "has not signed"),
         (ClientTls::open(&without).expect("only the authority"), "shows no certificate"),
         // On the peer port, the TLS layer also accepts a certificate that was issued to an API client and not to a node. The transport refuses that
         // certificate later, because it has no node id.
-        (caller(&ours, Holder::Client("alice".into()), from_now(DAY)), "accepted client alice"),
+        (caller(&ours, Holder::Client("alice".into()), valid_for(DAY)), "accepted client alice"),
     ];
     for (caller, words) in cases {
         let said = refusal(&node, &caller).await;
@@ -104,7 +104,7 @@ async fn nodes_of_another_domain_are_refused() {
     let both =
         [&orders, &jobs].map(|issuer| std::fs::read(issuer.dir.path().join("ca.crt")).expect("it is there"));
     let nodes = [(&orders, 1), (&jobs, 2)].map(|(issuer, id)| {
-        let directory = issuer.directory(&Holder::Node(id), from_now(DAY));
+        let directory = issuer.directory(&Holder::Node(id), valid_for(DAY));
         std::fs::write(directory.join("ca.crt"), both.concat()).expect("it is replaced");
         Tls::open(&directory).expect("a valid directory")
     });
@@ -124,8 +124,8 @@ async fn a_node_does_not_start_with_a_certificate_that_others_refuse() {
         Err(error) => error.to_string(),
     };
     assert!(error(Holder::Node(1), now - 2 * DAY..=now - DAY).contains("has expired"));
-    assert!(error(Holder::Node(2), from_now(DAY)).contains("is for node 2, and this is node 1"));
-    let directory = ours.directory(&Holder::Node(1), from_now(DAY));
+    assert!(error(Holder::Node(2), valid_for(DAY)).contains("is for node 2, and this is node 1"));
+    let directory = ours.directory(&Holder::Node(1), valid_for(DAY));
     std::fs::write(directory.join("tls.key"), "no key").expect("it is replaced");
     assert!(Tls::open(&directory).expect_err("no key").to_string().contains("tls.key is not a private key"));
     std::fs::write(directory.join("ca.crt"), vec![b'x'; 2 << 20]).expect("it is replaced");
@@ -139,7 +139,7 @@ async fn certificates_are_replaced_while_connections_are_open() {
     let nodes = [old.node(1), old.node(2)];
     let (near, far) = pair().await;
     let (called, calling) = tokio::join!(nodes[0].accept_node(far), nodes[1].connect_node(near));
-    let ((mut stream, shown), (mut other, _)) = (called.expect("accepted"), calling.expect("accepted"));
+    let ((mut stream, certificate), (mut other, _)) = (called.expect("accepted"), calling.expect("accepted"));
     other.write_all(b"hello").await.expect("it is open");
     other.flush().await.expect("it is open");
     let mut text = [0; 5];
@@ -147,17 +147,17 @@ async fn certificates_are_replaced_while_connections_are_open() {
     assert!(matches!(stream, Stream::Tls(_)) && &text == b"hello");
 
     assert_eq!(nodes[0].reload(), Ok(false), "nothing has changed");
-    let directory = old.directory(&Holder::Node(1), from_now(2 * DAY));
+    let directory = old.directory(&Holder::Node(1), valid_for(2 * DAY));
     assert_eq!(nodes[0].reload(), Ok(true), "a renewed certificate");
-    let refused = nodes[0].until_refused(&shown);
+    let refused = nodes[0].until_invalid(&certificate);
     tokio::pin!(refused);
     let still_valid = tokio::time::timeout(Duration::from_millis(1), &mut refused).await;
     still_valid.expect_err("the authority is the same");
 
-    new.authority.issue(&Holder::Node(1), &[], from_now(DAY), &directory).expect("a certificate");
+    new.authority.issue(&Holder::Node(1), &[], valid_for(DAY), &directory).expect("a certificate");
     assert_eq!(nodes[0].reload(), Ok(true), "a new authority");
     let reason = tokio::time::timeout(Duration::from_secs(60), refused).await;
     assert!(reason.expect("the connection is closed").contains("has not signed"));
-    new.authority.issue(&Holder::Node(3), &[], from_now(DAY), &directory).expect("a certificate");
+    new.authority.issue(&Holder::Node(3), &[], valid_for(DAY), &directory).expect("a certificate");
     assert!(nodes[0].reload().expect_err("another node").to_string().contains("node/3"));
 }

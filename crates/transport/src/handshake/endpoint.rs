@@ -5,11 +5,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
-use quorate_tls::{Holder, Shown as Certificate, Tls};
+use quorate_tls::{Holder, PeerCertificate, Tls};
 
 use crate::handshake::bootstrap::SharedBootstrap;
 use crate::config::TransportConfig;
-use crate::error::{LinkError, Refusal, RefusalCode};
+use crate::error::{LinkError, HandshakeRejection, RejectionCode};
 
 /// The identity of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Identity {
 
 /// The values in a handshake by which a peer detects that the sender's data directory was replaced or is an older copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shown {
+pub struct StorageIdentity {
     /// The random id of the node's data directory. A new directory has a different incarnation.
     pub incarnation: u128,
     /// Identifies the current run of the node. A peer that has seen a later run knows that the node uses an older copy of its data directory.
@@ -38,16 +38,16 @@ pub struct Shown {
 
 /// Which of the two nodes opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Opener {
+pub enum Direction {
     /// This node opened the connection. It got the peer's address from the settings, from the log or from another peer.
-    ThisNode,
+    Outbound,
     /// The peer opened the connection. This node did not dial a known address, so it has less evidence that the peer's claimed node id is true.
-    Peer,
+    Inbound,
 }
 
 /// Why a node is refused after its handshake message. The text goes to the log of this node and is never sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PeerFault {
+pub enum PeerError {
     /// This node does not know the other one as a member.
     #[error("the node is not a member")]
     UnknownNode,
@@ -63,53 +63,53 @@ pub enum PeerFault {
     /// This node has seen a more recent start of the peer. So the peer runs on an older copy of its data directory, or a second process has started on a
     /// copy of that directory.
     #[error("a newer start of the node is known: number {}", known.number)]
-    OlderStart {
+    StaleStart {
         /// The id of the peer's most recent start that this node has seen.
         known: StartId,
     },
     /// The check failed, because the file of known peers cannot be read or written.
     #[error("{0}")]
-    Unanswered(String),
+    CheckFailed(String),
 }
 
-impl PeerFault {
+impl PeerError {
     /// The refusal that the node `local` sends to `peer`. It holds nothing that would help another process to pretend
     /// to be `peer`.
-    fn refusal(&self, local: NodeId, peer: NodeId) -> Refusal {
+    fn rejection(&self, local: NodeId, peer: NodeId) -> HandshakeRejection {
         match self {
-            PeerFault::OlderStart { known } => Refusal {
-                code: RefusalCode::OlderStart,
+            PeerError::StaleStart { known } => HandshakeRejection {
+                code: RejectionCode::StaleStart,
                 text: format!(
                     "{local} knows a newer start of {peer}: {peer} runs on an older copy of its data directory, or beside another \
                      process on a copy"
                 ),
                 known_start: Some(*known),
             },
-            PeerFault::UnknownNode => Refusal {
-                code: RefusalCode::UnknownNode,
+            PeerError::UnknownNode => HandshakeRejection {
+                code: RejectionCode::UnknownNode,
                 known_start: None,
                 text: format!(
                     "{local} does not know {peer} as a member: list the same members on all nodes, or correct the id of {peer}"
                 ),
             },
-            PeerFault::OtherIncarnation { .. } => Refusal {
-                code: RefusalCode::OtherIncarnation,
+            PeerError::OtherIncarnation { .. } => HandshakeRejection {
+                code: RejectionCode::OtherIncarnation,
                 known_start: None,
                 text: format!(
                     "{local} knows {peer} with another data directory, and accepts a new one only after it has reached it at the address of \
                      {peer}. If this lasts, check that address, and that only one process runs as {peer}"
                 ),
             },
-            PeerFault::RetiredIncarnation => Refusal {
-                code: RefusalCode::OtherIncarnation,
+            PeerError::RetiredIncarnation => HandshakeRejection {
+                code: RejectionCode::OtherIncarnation,
                 known_start: None,
                 text: format!(
                     "{peer} has been a member with a newer data directory since it last used this one: start it with that directory, or with \
                      an empty one"
                 ),
             },
-            PeerFault::Unanswered(_) => Refusal {
-                code: RefusalCode::Unanswered,
+            PeerError::CheckFailed(_) => HandshakeRejection {
+                code: RejectionCode::CheckFailed,
                 known_start: None,
                 text: format!("{local} cannot tell now whether {peer} is a known member: its log says why"),
             },
@@ -138,7 +138,7 @@ pub struct Endpoint {
     pub is_behind: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Decides whether this node accepts a peer, given the incarnation and the `StartId` from the peer's handshake. Called in each incoming and
     /// outgoing handshake, after the cluster, group and node ids were checked. The function may block on file I/O, so it runs on a blocking thread.
-    pub check_peer: Arc<dyn Fn(NodeId, Shown, Opener) -> Result<(), PeerFault> + Send + Sync>,
+    pub check_peer: Arc<dyn Fn(NodeId, StorageIdentity, Direction) -> Result<(), PeerError> + Send + Sync>,
     /// Returns whether the given node is a cluster member. Non-members together get only a few connections and a small part of the inbox.
     pub is_member: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
 }
@@ -161,10 +161,10 @@ impl Endpoint {
 }
 
 /// Checks that the certificate of the other side is for the node `peer`.
-pub(crate) fn check_certificate(certificate: Option<&Certificate>, peer: NodeId) -> Result<(), Refusal> {
+pub(crate) fn check_certificate(certificate: Option<&PeerCertificate>, peer: NodeId) -> Result<(), HandshakeRejection> {
     match certificate {
-        Some(Certificate { holder, .. }) if *holder != Holder::Node(peer.get()) => Err(Refusal {
-            code: RefusalCode::WrongCertificate,
+        Some(PeerCertificate { holder, .. }) if *holder != Holder::Node(peer.get()) => Err(HandshakeRejection {
+            code: RejectionCode::WrongCertificate,
             text: format!(
                 "the certificate is for {holder}, not for node {0}: give node {0} the directory that `quorate cert node {0}` makes",
                 peer.get()
@@ -176,9 +176,9 @@ pub(crate) fn check_certificate(certificate: Option<&Certificate>, peer: NodeId)
 }
 
 /// Waits until the certificate of the other side is no longer valid. Never ends without TLS.
-pub(crate) async fn certificate_ends(tls: Option<Tls>, certificate: Option<Certificate>) -> LinkError {
+pub(crate) async fn certificate_invalidated(tls: Option<Tls>, certificate: Option<PeerCertificate>) -> LinkError {
     match (tls, certificate) {
-        (Some(tls), Some(certificate)) => LinkError::Certificate(tls.until_refused(&certificate).await),
+        (Some(tls), Some(certificate)) => LinkError::Certificate(tls.until_invalid(&certificate).await),
         (None, _) | (_, None) => std::future::pending().await,
     }
 }
@@ -187,12 +187,12 @@ pub(crate) async fn certificate_ends(tls: Option<Tls>, certificate: Option<Certi
 pub(crate) async fn check_peer(
     endpoint: &Endpoint,
     peer: NodeId,
-    shown: Shown,
-    opener: Opener,
-) -> Result<(), (Refusal, String)> {
+    storage: StorageIdentity,
+    direction: Direction,
+) -> Result<(), (HandshakeRejection, String)> {
     let check = endpoint.check_peer.clone();
-    let verdict = tokio::task::spawn_blocking(move || check(peer, shown, opener))
+    let result = tokio::task::spawn_blocking(move || check(peer, storage, direction))
         .await
-        .unwrap_or_else(|error| Err(PeerFault::Unanswered(error.to_string())));
-    verdict.map_err(|fault| (fault.refusal(endpoint.identity.node, peer), fault.to_string()))
+        .unwrap_or_else(|error| Err(PeerError::CheckFailed(error.to_string())));
+    result.map_err(|error| (error.rejection(endpoint.identity.node, peer), error.to_string()))
 }

@@ -16,8 +16,8 @@ use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, MAX_NUMBER, NodeId, StartId};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::handshake::endpoint::{Identity, Shown};
-use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode};
+use crate::handshake::endpoint::{Identity, StorageIdentity};
+use crate::error::{HandshakeError, LinkError, HandshakeRejection, RejectionCode};
 use crate::frame::MIN_WIRE_VERSION;
 
 /// The first message of a handshake. The node that opens the connection (the caller) sends its own identity and the id of the node that it wants to reach.
@@ -37,7 +37,7 @@ pub struct Hello {
     pub lane: Lane,
     /// Whether the caller neither votes nor counts, because it has lost data.
     pub behind: bool,
-    /// Set if the caller belongs to no cluster yet. Then the answer is [`Answer::Probed`] or a refusal.
+    /// Set if the caller belongs to no cluster yet. Then the answer is [`HandshakeResponse::Probed`] or a refusal.
     pub probe: Option<Probe>,
 }
 
@@ -53,22 +53,22 @@ pub enum Lane {
 
 /// The called node accepts. The caller may send frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Welcome {
+pub struct HandshakeAck {
     /// The version for this connection: the newest one that both sides speak.
     pub version: u16,
     /// The id of the node that accepts the connection.
     pub node: NodeId,
     /// The incarnation (the id of the data directory) and the `StartId` of the node that accepts the connection.
-    pub shown: Shown,
+    pub storage: StorageIdentity,
 }
 
 /// The answer of the called node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum HandshakeResponse {
     /// The handshake is accepted. The connecting node can now send frames.
-    Welcome(Welcome),
+    Accepted(HandshakeAck),
     /// The called node refuses the handshake and closes the connection.
-    Refused(Refusal),
+    Rejected(HandshakeRejection),
     /// The called node answers a bootstrap probe and closes the connection.
     Probed(ProbeReply),
 }
@@ -100,7 +100,7 @@ impl Hello {
             ];
             put_optional(&mut body, TAG_PROBE, &fields.concat());
         }
-        seal(KIND_HELLO, &body)
+        encode_envelope(KIND_HELLO, &body)
     }
 
     /// Decodes the message.
@@ -108,7 +108,7 @@ impl Hello {
     /// # Errors
     /// [`HandshakeError::Incomplete`] when more bytes are needed; all others are final.
     pub fn decode(bytes: &[u8]) -> Result<Hello, HandshakeError> {
-        let (kind, body) = open(bytes)?;
+        let (kind, body) = decode_envelope(bytes)?;
         if kind != KIND_HELLO {
             return Err(HandshakeError::Malformed {
                 what: "an answer instead of the caller's first message",
@@ -151,7 +151,7 @@ impl Hello {
     ///
     /// # Errors
     /// The reason why the peer is refused. It is sent to the peer.
-    pub fn judge(&self, local: &Identity, max_version: u16) -> Result<u16, Refusal> {
+    pub fn validate(&self, local: &Identity, max_version: u16) -> Result<u16, HandshakeRejection> {
         let caller = self.from.node;
         let node = local.node;
         let theirs = self.min_version..=self.max_version;
@@ -161,7 +161,7 @@ impl Hello {
                  upgrade the older of the two nodes",
                 self.min_version, self.max_version
             );
-            return Err(Refusal { code: RefusalCode::NoCommonVersion, text, known_start: None });
+            return Err(HandshakeRejection { code: RejectionCode::NoCommonVersion, text, known_start: None });
         };
         if self.probe.is_none() && local.cluster != ClusterId::NIL && self.from.cluster != local.cluster {
             // The refusal does not contain the cluster id, because an attacker could use the id to connect.
@@ -170,12 +170,12 @@ impl Hello {
                  one of the two was started with the data directory or the cluster token of another cluster",
                 self.to
             );
-            return Err(Refusal { code: RefusalCode::WrongCluster, text, known_start: None });
+            return Err(HandshakeRejection { code: RejectionCode::WrongCluster, text, known_start: None });
         }
         if self.from.group != local.group {
             let text =
                 format!("{node} serves group {}, {caller} wants group {}", local.group.0, self.from.group.0);
-            return Err(Refusal { code: RefusalCode::WrongGroup, text, known_start: None });
+            return Err(HandshakeRejection { code: RejectionCode::WrongGroup, text, known_start: None });
         }
         if self.to != node || caller == node {
             let text = format!(
@@ -183,45 +183,45 @@ impl Hello {
                  ids if two nodes were given the same",
                 self.to, self.to
             );
-            return Err(Refusal { code: RefusalCode::WrongNode, text, known_start: None });
+            return Err(HandshakeRejection { code: RejectionCode::WrongNode, text, known_start: None });
         }
         Ok(version)
     }
 }
 
-impl Answer {
-    /// Encodes the answer. The text of a refusal is truncated to `MAX_REFUSAL_TEXT_BYTES`.
+impl HandshakeResponse {
+    /// Encodes the answer. The text of a refusal is truncated to `MAX_REJECTION_TEXT_BYTES`.
     pub fn encode(&self) -> Vec<u8> {
         match self {
-            Answer::Welcome(welcome) => {
-                let mut body = Vec::with_capacity(WELCOME_BYTES);
-                body.extend_from_slice(&welcome.version.to_le_bytes());
-                body.extend_from_slice(&welcome.node.get().to_le_bytes());
-                body.extend_from_slice(&welcome.shown.incarnation.to_le_bytes());
-                put_start(&mut body, welcome.shown.start);
-                if welcome.shown.behind {
+            HandshakeResponse::Accepted(ack) => {
+                let mut body = Vec::with_capacity(ACK_BYTES);
+                body.extend_from_slice(&ack.version.to_le_bytes());
+                body.extend_from_slice(&ack.node.get().to_le_bytes());
+                body.extend_from_slice(&ack.storage.incarnation.to_le_bytes());
+                put_start(&mut body, ack.storage.start);
+                if ack.storage.behind {
                     put_optional(&mut body, TAG_BEHIND, &[]);
                 }
-                seal(KIND_WELCOME, &body)
+                encode_envelope(KIND_ACCEPTED, &body)
             }
-            Answer::Probed(reply) => seal(KIND_PROBED, &encode_reply(reply)),
-            Answer::Refused(refusal) => {
-                let mut end = refusal.text.len().min(MAX_REFUSAL_TEXT_BYTES);
-                while !refusal.text.is_char_boundary(end) {
+            HandshakeResponse::Probed(reply) => encode_envelope(KIND_PROBED, &encode_reply(reply)),
+            HandshakeResponse::Rejected(rejection) => {
+                let mut end = rejection.text.len().min(MAX_REJECTION_TEXT_BYTES);
+                while !rejection.text.is_char_boundary(end) {
                     end -= 1;
                 }
-                let text = &refusal.text[..end];
+                let text = &rejection.text[..end];
                 let length = u16::try_from(text.len()).expect("MAX_REFUSAL_TEXT_BYTES fits 16 bits");
                 let mut body = Vec::with_capacity(3 + text.len());
-                body.push(refusal.code.number());
+                body.push(rejection.code.number());
                 body.extend_from_slice(&length.to_le_bytes());
                 body.extend_from_slice(text.as_bytes());
-                if let Some(known) = refusal.known_start {
+                if let Some(known) = rejection.known_start {
                     body.extend_from_slice(&TAG_KNOWN_START.to_le_bytes());
                     body.extend_from_slice(&16u16.to_le_bytes());
                     put_start(&mut body, known);
                 }
-                seal(KIND_REFUSED, &body)
+                encode_envelope(KIND_REJECTED, &body)
             }
         }
     }
@@ -230,25 +230,25 @@ impl Answer {
     ///
     /// # Errors
     /// [`HandshakeError::Incomplete`] when more bytes are needed; all others are final.
-    pub fn decode(bytes: &[u8]) -> Result<Answer, HandshakeError> {
-        let (kind, body) = open(bytes)?;
+    pub fn decode(bytes: &[u8]) -> Result<HandshakeResponse, HandshakeError> {
+        let (kind, body) = decode_envelope(bytes)?;
         let mut fields = HandshakeFields { rest: body };
-        let mut answer = match kind {
-            KIND_WELCOME => Answer::Welcome(Welcome {
+        let mut response = match kind {
+            KIND_ACCEPTED => HandshakeResponse::Accepted(HandshakeAck {
                 version: fields.u16()?,
                 node: fields.node()?,
-                shown: Shown {
+                storage: StorageIdentity {
                     incarnation: u128::from_le_bytes(fields.array()?),
                     start: fields.start()?,
                     behind: false,
                 },
             }),
-            KIND_PROBED => Answer::Probed(fields.reply()?),
-            KIND_REFUSED => {
+            KIND_PROBED => HandshakeResponse::Probed(fields.reply()?),
+            KIND_REJECTED => {
                 let [number] = fields.array()?;
                 let length = usize::from(fields.u16()?);
                 let text = String::from_utf8_lossy(fields.take(length)?).into_owned();
-                Answer::Refused(Refusal { code: RefusalCode::of_number(number), text, known_start: None })
+                HandshakeResponse::Rejected(HandshakeRejection { code: RejectionCode::from_number(number), text, known_start: None })
             }
             _ => {
                 return Err(HandshakeError::Malformed {
@@ -256,47 +256,47 @@ impl Answer {
                 });
             }
         };
-        fields.optional(|tag, value| match (&mut answer, tag) {
-            (Answer::Refused(refusal), TAG_KNOWN_START) => {
-                refusal.known_start = HandshakeFields { rest: value }.start().ok()
+        fields.optional(|tag, value| match (&mut response, tag) {
+            (HandshakeResponse::Rejected(rejection), TAG_KNOWN_START) => {
+                rejection.known_start = HandshakeFields { rest: value }.start().ok()
             }
-            (Answer::Welcome(welcome), TAG_BEHIND) => welcome.shown.behind = true,
+            (HandshakeResponse::Accepted(ack), TAG_BEHIND) => ack.storage.behind = true,
             _ => {}
         })?;
-        Ok(answer)
+        Ok(response)
     }
 }
 
-impl RefusalCode {
+impl RejectionCode {
     fn number(self) -> u8 {
         match self {
-            RefusalCode::NoCommonVersion => 1,
-            RefusalCode::WrongCluster => 2,
-            RefusalCode::WrongGroup => 3,
-            RefusalCode::WrongNode => 4,
-            RefusalCode::UnknownNode => 5,
-            RefusalCode::OtherIncarnation => 6,
-            RefusalCode::Unanswered => 7,
-            RefusalCode::OlderStart => 8,
-            RefusalCode::WrongCertificate => 9,
-            RefusalCode::NoCluster => 10,
-            RefusalCode::Other(number) => number,
+            RejectionCode::NoCommonVersion => 1,
+            RejectionCode::WrongCluster => 2,
+            RejectionCode::WrongGroup => 3,
+            RejectionCode::WrongNode => 4,
+            RejectionCode::UnknownNode => 5,
+            RejectionCode::OtherIncarnation => 6,
+            RejectionCode::CheckFailed => 7,
+            RejectionCode::StaleStart => 8,
+            RejectionCode::WrongCertificate => 9,
+            RejectionCode::NoCluster => 10,
+            RejectionCode::Other(number) => number,
         }
     }
 
-    fn of_number(number: u8) -> RefusalCode {
+    fn from_number(number: u8) -> RejectionCode {
         match number {
-            1 => RefusalCode::NoCommonVersion,
-            2 => RefusalCode::WrongCluster,
-            3 => RefusalCode::WrongGroup,
-            4 => RefusalCode::WrongNode,
-            5 => RefusalCode::UnknownNode,
-            6 => RefusalCode::OtherIncarnation,
-            7 => RefusalCode::Unanswered,
-            8 => RefusalCode::OlderStart,
-            9 => RefusalCode::WrongCertificate,
-            10 => RefusalCode::NoCluster,
-            other => RefusalCode::Other(other),
+            1 => RejectionCode::NoCommonVersion,
+            2 => RejectionCode::WrongCluster,
+            3 => RejectionCode::WrongGroup,
+            4 => RejectionCode::WrongNode,
+            5 => RejectionCode::UnknownNode,
+            6 => RejectionCode::OtherIncarnation,
+            7 => RejectionCode::CheckFailed,
+            8 => RejectionCode::StaleStart,
+            9 => RejectionCode::WrongCertificate,
+            10 => RejectionCode::NoCluster,
+            other => RejectionCode::Other(other),
         }
     }
 }
@@ -307,7 +307,7 @@ pub(crate) async fn read_message<T>(
     stream: &mut (impl AsyncRead + Unpin),
     decode: fn(&[u8]) -> Result<T, HandshakeError>,
 ) -> Result<T, LinkError> {
-    const DOING: &str = "reading the handshake";
+    const OPERATION: &str = "reading the handshake";
     let mut buffer = [0u8; HEADER_BYTES + MAX_BODY_BYTES];
     let mut filled = 0;
     loop {
@@ -319,9 +319,9 @@ pub(crate) async fn read_message<T>(
         let count = stream
             .read(&mut buffer[filled..])
             .await
-            .map_err(|source| LinkError::Io { doing: DOING, source })?;
+            .map_err(|source| LinkError::Io { operation: OPERATION, source })?;
         if count == 0 {
-            return Err(LinkError::Closed { doing: DOING });
+            return Err(LinkError::Closed { operation: OPERATION });
         }
         filled += count;
     }
@@ -334,7 +334,7 @@ fn newest_common_version(one: &RangeInclusive<u16>, other: &RangeInclusive<u16>)
 }
 
 /// Encodes a message: header, then body.
-fn seal(kind: u8, body: &[u8]) -> Vec<u8> {
+fn encode_envelope(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = u16::try_from(body.len()).expect("handshake bodies are built here and are short");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
     bytes.extend_from_slice(MAGIC);
@@ -348,7 +348,7 @@ fn seal(kind: u8, body: &[u8]) -> Vec<u8> {
 }
 
 /// Validates a handshake message, and returns its kind and body. Wrong magic bytes cause an error even before the header is complete.
-fn open(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
+fn decode_envelope(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
     let common = bytes.len().min(MAGIC.len());
     if bytes[..common] != MAGIC[..common] {
         // Detect HTTP by the first four bytes of an HTTP/1 request, an HTTP/1 response or the HTTP/2 preface.
@@ -419,8 +419,8 @@ impl<'a> HandshakeFields<'a> {
     fn start(&mut self) -> Result<StartId, HandshakeError> {
         let [number, value] = [self.array()?, self.array()?].map(u64::from_le_bytes);
         let start = StartId { number, value };
-        let is_sound = number <= MAX_NUMBER;
-        is_sound
+        let is_valid = number <= MAX_NUMBER;
+        is_valid
             .then_some(start)
             .ok_or(HandshakeError::Malformed { what: "the number of a start is too large" })
     }
@@ -489,7 +489,7 @@ fn put_start(body: &mut Vec<u8>, start: StartId) {
     body.extend_from_slice(&start.value.to_le_bytes());
 }
 
-/// The tag of the optional field that carries `Refusal::known_start`.
+/// The tag of the optional field that carries `HandshakeRejection::known_start`.
 const TAG_KNOWN_START: u16 = 1;
 /// The optional field with the purpose of a connection, one byte.
 const TAG_LANE: u16 = 1;
@@ -501,12 +501,12 @@ const TAG_PROBE: u16 = 3;
 const MAGIC: &[u8; 8] = b"QUORPEER";
 const HEADER_BYTES: usize = 16;
 const MAX_BODY_BYTES: usize = 1024;
-const MAX_REFUSAL_TEXT_BYTES: usize = 900;
+const MAX_REJECTION_TEXT_BYTES: usize = 900;
 const HELLO_BYTES: usize = 72;
-const WELCOME_BYTES: usize = 42;
+const ACK_BYTES: usize = 42;
 const KIND_HELLO: u8 = 1;
-const KIND_WELCOME: u8 = 2;
-const KIND_REFUSED: u8 = 3;
+const KIND_ACCEPTED: u8 = 2;
+const KIND_REJECTED: u8 = 3;
 const KIND_PROBED: u8 = 4;
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 /// The exponential backoff between the connection attempts of one link.
 #[derive(Debug)]
-pub(crate) struct ReconnectPauses {
-    first_ms: u64,
+pub(crate) struct Backoff {
+    initial_ms: u64,
     max_ms: u64,
     failures: u32,
     state: u64,
@@ -17,15 +17,15 @@ pub(crate) struct ReconnectPauses {
     credit: Duration,
 }
 
-impl ReconnectPauses {
-    /// The first pause is between 0 and `first_ms`, the next one between 0 and twice that, and so on up to `max_ms`.
+impl Backoff {
+    /// The first pause is between 0 and `initial_ms`, the next one between 0 and twice that, and so on up to `max_ms`.
     /// Equal seeds give equal pauses.
-    pub(crate) fn new(first_ms: u64, max_ms: u64, seed: u128) -> ReconnectPauses {
+    pub(crate) fn new(initial_ms: u64, max_ms: u64, seed: u128) -> Backoff {
         let folded = (seed ^ (seed >> 64)) & u128::from(u64::MAX);
         let state = u64::try_from(folded).expect("masked to 64 bits");
         // The state must not be zero: xorshift would then return only zeros.
-        ReconnectPauses {
-            first_ms,
+        Backoff {
+            initial_ms,
             max_ms,
             failures: 0,
             state: state.max(1),
@@ -41,7 +41,7 @@ impl ReconnectPauses {
             return Duration::from_millis(*wait_ms);
         }
         let factor = 1u64.checked_shl(self.failures.min(63)).unwrap_or(u64::MAX);
-        let bound_ms = self.first_ms.saturating_mul(factor).min(self.max_ms);
+        let bound_ms = self.initial_ms.saturating_mul(factor).min(self.max_ms);
         self.failures = self.failures.saturating_add(1);
         Duration::from_millis(self.random() % bound_ms.saturating_add(1))
     }
@@ -76,11 +76,11 @@ const MAX_CREDIT: Duration = Duration::from_secs(2);
 mod tests {
     use std::time::Duration;
 
-    use super::{QUICK_MS, ReconnectPauses};
+    use super::{QUICK_MS, Backoff};
 
     #[test]
     fn a_lost_connection_is_retried_at_once_unless_the_peer_keeps_closing_it() {
-        let mut backoff = ReconnectPauses::new(50, 1_000, 42);
+        let mut backoff = Backoff::new(50, 1_000, 42);
         let mut wait_after = |lasted_ms| {
             backoff.on_connection_lost(Duration::from_millis(lasted_ms));
             backoff.next_wait()
@@ -95,7 +95,7 @@ mod tests {
     /// Each pause is random, and its upper bound doubles with each failure, up to the maximum. A lost connection restores the initial bound.
     #[test]
     fn waits_grow_to_the_limit_with_full_jitter() {
-        let mut backoff = ReconnectPauses::new(10, 1_000, 42);
+        let mut backoff = Backoff::new(10, 1_000, 42);
         let mut largest = 0;
         for round in 0..200u32 {
             let bound = (10u64 << round.min(7)).min(1_000);
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn seeds_spread_the_waits() {
         let waits = |seed| {
-            let mut backoff = ReconnectPauses::new(1_000, 1_000, seed);
+            let mut backoff = Backoff::new(1_000, 1_000, seed);
             (0..8).map(|_| backoff.next_wait()).collect::<Vec<_>>()
         };
         assert_eq!(waits(7), waits(7));

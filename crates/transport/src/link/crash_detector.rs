@@ -6,15 +6,15 @@ use crate::error::LinkError;
 
 /// Watches the connection attempts that follow a lost connection.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
+pub(crate) struct CrashDetector {
     /// How many more attempts are watched. 0 for a link that was never connected.
     attempts_left: u32,
     last_was_refused: bool,
 }
 
-impl Refusals {
+impl CrashDetector {
     pub(crate) fn on_connection_lost(&mut self) {
-        *self = Refusals { attempts_left: ATTEMPTS_WATCHED, last_was_refused: false };
+        *self = CrashDetector { attempts_left: ATTEMPTS_WATCHED, last_was_refused: false };
     }
 
     /// Returns whether to report the peer as unreachable. That takes two refusals in a row, because a

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use quorate_raft::bootstrap::ProbeReply;
 use quorate_raft::types::{ClusterId, NodeId, StartId};
-use quorate_tls::{Shown as Certificate, Stream};
+use quorate_tls::{PeerCertificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::{Notify, mpsc};
@@ -25,12 +25,12 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::link::backoff::ReconnectPauses;
-use crate::handshake::endpoint::{Endpoint, Opener, certificate_ends, check_certificate, check_peer};
-use crate::error::{HandshakeError, LinkError, Refusal, RefusalCode, SendError};
+use crate::link::backoff::Backoff;
+use crate::handshake::endpoint::{Endpoint, Direction, certificate_invalidated, check_certificate, check_peer};
+use crate::error::{HandshakeError, LinkError, HandshakeRejection, RejectionCode, SendError};
 use crate::frame::{Frame, MIN_WIRE_VERSION};
-use crate::handshake::message::{Answer, Hello, Lane, Welcome, read_message};
-use crate::link::crash_detector::Refusals;
+use crate::handshake::message::{HandshakeResponse, Hello, Lane, HandshakeAck, read_message};
+use crate::link::crash_detector::CrashDetector;
 use crate::socket;
 use crate::task::{self, Task};
 
@@ -47,7 +47,7 @@ pub enum LinkEvent {
         start: u64,
     },
     /// The peer has refused the connection, because it has seen a more recent start of this node. This node's data directory may be an older copy.
-    OlderStart {
+    StaleStart {
         /// The peer that refused the connection.
         peer: NodeId,
         /// The most recent `StartId` that the peer claims to have seen from this node.
@@ -140,7 +140,7 @@ impl Link {
         });
         // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
         let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
-        let backoff = ReconnectPauses::new(config.backoff_first_ms, config.max_backoff_ms, seed);
+        let backoff = Backoff::new(config.initial_backoff_ms, config.max_backoff_ms, seed);
         let node = endpoint.identity.node;
         let worker =
             Worker { endpoint, shared: shared.clone(), waiting, stop, backoff, out: BytesMut::new() };
@@ -238,7 +238,7 @@ struct Worker {
     shared: Arc<LinkState>,
     waiting: mpsc::Receiver<Frame>,
     stop: CancellationToken,
-    backoff: ReconnectPauses,
+    backoff: Backoff,
     /// Encoded frames for the next write.
     out: BytesMut,
 }
@@ -246,7 +246,7 @@ struct Worker {
 impl Worker {
     async fn run<M>(mut self, inbox: mpsc::Sender<M>, wrap: impl Fn(LinkEvent) -> M) {
         let stop = self.stop.clone();
-        let mut refusals = Refusals::default();
+        let mut crash_detector = CrashDetector::default();
         let work = async {
             while !self.waiting.is_closed() {
                 match self.connect().await {
@@ -254,18 +254,18 @@ impl Worker {
                         let since = Instant::now();
                         self.serve(stream, certificate, up, &inbox, &wrap).await;
                         self.backoff.on_connection_lost(since.elapsed());
-                        refusals.on_connection_lost();
+                        crash_detector.on_connection_lost();
                     }
                     Err(error) => {
-                        self.note_failure(&error);
-                        if refusals.on_failed_attempt(&error) {
+                        self.record_failure(&error);
+                        if crash_detector.on_failed_attempt(&error) {
                             let _ = inbox.send(wrap(LinkEvent::Unreachable { peer: self.shared.peer })).await;
                         }
                         if let LinkError::Bootstrapping(_)
-                        | LinkError::Refused(Refusal { code: RefusalCode::NoCluster, .. }) = error
+                        | LinkError::Rejected(HandshakeRejection { code: RejectionCode::NoCluster, .. }) = error
                         {
                             // The peer is up, and the bootstrap takes several round trips.
-                            tokio::time::sleep(BOOTSTRAP_PAUSE).await;
+                            tokio::time::sleep(BOOTSTRAP_PROBE_INTERVAL).await;
                             continue;
                         }
                         // The peer refused the handshake because this node seemed to run on outdated data. `known` is the newest `StartId` that the
@@ -273,11 +273,11 @@ impl Worker {
                         //
                         // Ignore the refusal unless that start is really newer than the current one. A suspended peer may answer an old
                         // handshake late, and a hostile one may echo the start that it was just shown.
-                        if let LinkError::Refused(Refusal { known_start: Some(known), .. }) = error
+                        if let LinkError::Rejected(HandshakeRejection { known_start: Some(known), .. }) = error
                             && !(self.endpoint.start)().follows(known)
                         {
                             let peer = self.shared.peer;
-                            let _ = inbox.send(wrap(LinkEvent::OlderStart { peer, known })).await;
+                            let _ = inbox.send(wrap(LinkEvent::StaleStart { peer, known })).await;
                         }
                     }
                 }
@@ -296,7 +296,7 @@ impl Worker {
     async fn pause(&mut self) {
         let wait = self.backoff.next_wait();
         // Part of the pause is always kept, or two nodes that drop each other's connections would wake each other without end.
-        let kept = wait.min(MIN_PAUSE);
+        let kept = wait.min(MIN_RECONNECT_DELAY);
         if !kept.is_zero() {
             tokio::time::sleep(kept).await;
         }
@@ -309,7 +309,7 @@ impl Worker {
     async fn serve<M>(
         &mut self,
         stream: Stream,
-        certificate: Option<Certificate>,
+        certificate: Option<PeerCertificate>,
         up: LinkEvent,
         inbox: &mpsc::Sender<M>,
         wrap: &impl Fn(LinkEvent) -> M,
@@ -323,75 +323,75 @@ impl Worker {
         tracing::info!("connected");
         // If the inbox is closed, the node is stopping, and `stop` ends this task.
         let _ = inbox.send(wrap(up)).await;
-        let ends = certificate_ends(self.endpoint.tls.clone(), certificate);
+        let ends = certificate_invalidated(self.endpoint.tls.clone(), certificate);
         let error = tokio::select! {
-            error = self.pump(stream) => error,
+            error = self.send_loop(stream) => error,
             error = ends => error,
         };
         self.shared.connected.store(false, Ordering::Release);
         self.discard_queue();
         if !matches!(error, LinkError::Stopping) {
-            self.note_failure(&error);
+            self.record_failure(&error);
         }
         let _ = inbox.send(wrap(LinkEvent::Down { peer, reason: error.to_string() })).await;
     }
 
     /// One attempt: resolve the address, connect, shake hands.
-    async fn connect(&self) -> Result<(Stream, Option<Certificate>, LinkEvent), LinkError> {
+    async fn connect(&self) -> Result<(Stream, Option<PeerCertificate>, LinkEvent), LinkError> {
         let config = &self.endpoint.config;
         if self.shared.lane == Lane::Bulk && self.endpoint.bootstrap.cluster().is_none() {
             return Err(LinkError::Bootstrapping(NO_CLUSTER));
         }
         let stream = self.open().await?;
         socket::prepare(&stream, config)
-            .map_err(|source| LinkError::Io { doing: "setting up the socket", source })?;
+            .map_err(|source| LinkError::Io { operation: "setting up the socket", source })?;
         let start = (self.endpoint.start)();
-        let greeting = async {
+        let handshake = async {
             let (mut stream, certificate) = self.encrypt(stream).await?;
-            let welcome = self.shake_hands(&mut stream, start).await?;
-            let incarnation = welcome.shown.incarnation;
+            let ack = self.handshake(&mut stream, start).await?;
+            let incarnation = ack.storage.incarnation;
             let up = LinkEvent::Up { peer: self.shared.peer, incarnation, start: start.number };
             Ok((stream, certificate, up))
         };
-        timeout(config.handshake_timeout(), greeting).await.map_err(|_| LinkError::Timeout {
-            doing: "waiting for the handshake",
+        timeout(config.handshake_timeout(), handshake).await.map_err(|_| LinkError::Timeout {
+            operation: "waiting for the handshake",
             after_ms: config.handshake_timeout_ms,
         })?
     }
 
     /// Encrypts the connection if this node has certificates, and checks that the right node answers.
-    async fn encrypt(&self, stream: TcpStream) -> Result<(Stream, Option<Certificate>), LinkError> {
+    async fn encrypt(&self, stream: TcpStream) -> Result<(Stream, Option<PeerCertificate>), LinkError> {
         let Some(tls) = &self.endpoint.tls else { return Ok((Stream::Plain(stream), None)) };
         let connected = tls.connect_node(stream).await;
-        let (stream, shown) =
-            connected.map_err(|source| LinkError::Io { doing: "encrypting the connection", source })?;
-        check_certificate(Some(&shown), self.shared.peer).map_err(LinkError::Refused)?;
-        Ok((stream, Some(shown)))
+        let (stream, certificate) =
+            connected.map_err(|source| LinkError::Io { operation: "encrypting the connection", source })?;
+        check_certificate(Some(&certificate), self.shared.peer).map_err(LinkError::Rejected)?;
+        Ok((stream, Some(certificate)))
     }
 
     /// Resolves the address and tries the results one after the other: a name may have several addresses, and some
     /// may be unreachable.
     async fn open(&self) -> Result<TcpStream, LinkError> {
-        const DOING: &str = "connecting";
-        const LOOKING: &str = "looking the address up";
+        const OPERATION: &str = "connecting";
+        const RESOLVING: &str = "looking the address up";
         let config = &self.endpoint.config;
         let after_ms = config.connect_timeout_ms;
         // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name server.
         let addresses = lookup_host(self.shared.address.as_str())
             .await
-            .map_err(|source| LinkError::Io { doing: LOOKING, source })?;
-        let mut last = LinkError::Io { doing: LOOKING, source: io::ErrorKind::NotFound.into() };
+            .map_err(|source| LinkError::Io { operation: RESOLVING, source })?;
+        let mut last = LinkError::Io { operation: RESOLVING, source: io::ErrorKind::NotFound.into() };
         for address in addresses.take(MAX_ADDRESSES) {
             match timeout(config.connect_timeout(), TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(source)) => last = LinkError::Io { doing: DOING, source },
-                Err(_) => last = LinkError::Timeout { doing: DOING, after_ms },
+                Ok(Err(source)) => last = LinkError::Io { operation: OPERATION, source },
+                Err(_) => last = LinkError::Timeout { operation: OPERATION, after_ms },
             }
         }
         Err(last)
     }
 
-    async fn shake_hands(&self, stream: &mut Stream, start: StartId) -> Result<Welcome, LinkError> {
+    async fn handshake(&self, stream: &mut Stream, start: StartId) -> Result<HandshakeAck, LinkError> {
         let peer = self.shared.peer;
         // In this order, a node that learns its cluster in between sends neither a cluster nor a probe, and simply tries again.
         let from = self.endpoint.identity_for(peer);
@@ -412,16 +412,16 @@ impl Worker {
         stream
             .write_all(&hello.encode())
             .await
-            .map_err(|source| LinkError::Io { doing: "sending the handshake", source })?;
-        stream.flush().await.map_err(|source| LinkError::Io { doing: "sending the handshake", source })?;
-        let answer = read_message(stream, Answer::decode).await.map_err(|error| {
+            .map_err(|source| LinkError::Io { operation: "sending the handshake", source })?;
+        stream.flush().await.map_err(|source| LinkError::Io { operation: "sending the handshake", source })?;
+        let response = read_message(stream, HandshakeResponse::decode).await.map_err(|error| {
             let http = matches!(error, LinkError::Handshake(HandshakeError::Http));
             if http { LinkError::ApiPort } else { error }
         })?;
-        let welcome = match (answer, probe) {
-            (Answer::Welcome(welcome), None) => welcome,
-            (Answer::Refused(refusal), _) => return Err(LinkError::Refused(refusal)),
-            (Answer::Probed(reply), Some(probe)) => {
+        let ack = match (response, probe) {
+            (HandshakeResponse::Accepted(ack), None) => ack,
+            (HandshakeResponse::Rejected(rejection), _) => return Err(LinkError::Rejected(rejection)),
+            (HandshakeResponse::Probed(reply), Some(probe)) => {
                 let what = match reply {
                     ProbeReply::Mismatch => {
                         "the peer has another cluster token or other initial members: give all nodes the same"
@@ -431,32 +431,32 @@ impl Worker {
                 self.endpoint.bootstrap.with(|state| state.on_reply(peer, &probe, reply));
                 return Err(LinkError::Bootstrapping(what));
             }
-            (Answer::Welcome(_), Some(_)) | (Answer::Probed(_), None) => {
+            (HandshakeResponse::Accepted(_), Some(_)) | (HandshakeResponse::Probed(_), None) => {
                 return Err(HandshakeError::Malformed { what: "the answer does not fit the request" }.into());
             }
         };
-        if !(hello.min_version..=hello.max_version).contains(&welcome.version) {
+        if !(hello.min_version..=hello.max_version).contains(&ack.version) {
             return Err(HandshakeError::Malformed {
                 what: "the answer names a version that was not offered",
             }
             .into());
         }
-        if welcome.node != peer {
+        if ack.node != peer {
             let text =
-                format!("expected {peer}, but {} answered: correct the address of {peer}", welcome.node);
-            return Err(LinkError::Refused(Refusal {
-                code: RefusalCode::WrongNode,
+                format!("expected {peer}, but {} answered: correct the address of {peer}", ack.node);
+            return Err(LinkError::Rejected(HandshakeRejection {
+                code: RejectionCode::WrongNode,
                 text,
                 known_start: None,
             }));
         }
-        let refused = |(refusal, detail)| LinkError::RefusedHere { refusal, detail };
-        check_peer(&self.endpoint, peer, welcome.shown, Opener::ThisNode).await.map_err(refused)?;
-        Ok(welcome)
+        let refused = |(rejection, detail)| LinkError::RejectedLocally { rejection, detail };
+        check_peer(&self.endpoint, peer, ack.storage, Direction::Outbound).await.map_err(refused)?;
+        Ok(ack)
     }
 
     /// Writes queued frames until the connection fails.
-    async fn pump(&mut self, stream: Stream) -> LinkError {
+    async fn send_loop(&mut self, stream: Stream) -> LinkError {
         let (mut read, mut write) = tokio::io::split(stream);
         let mut frames = Vec::new();
         loop {
@@ -476,7 +476,7 @@ impl Worker {
                         return error;
                     }
                 }
-                error = watch(&mut read) => return error,
+                error = wait_closed(&mut read) => return error,
             }
         }
     }
@@ -516,10 +516,10 @@ impl Worker {
     }
 
     /// Counts a failure and logs it once for each new reason, so that a peer that is down for a day causes one line.
-    fn note_failure(&self, error: &LinkError) {
+    fn record_failure(&self, error: &LinkError) {
         self.shared.failures.fetch_add(1, Ordering::Relaxed);
         let unknown =
-            matches!(error, LinkError::Refused(refusal) if refusal.code == RefusalCode::UnknownNode);
+            matches!(error, LinkError::Rejected(rejection) if rejection.code == RejectionCode::UnknownNode);
         self.shared.unknown_to_peer.store(unknown, Ordering::Relaxed);
         self.shared.rejected.store(error.is_rejection(), Ordering::Relaxed);
         let reason = error.to_string();
@@ -527,7 +527,7 @@ impl Worker {
         let is_early = matches!(
             error,
             LinkError::Bootstrapping(NO_CLUSTER)
-                | LinkError::Refused(Refusal { code: RefusalCode::NoCluster, .. })
+                | LinkError::Rejected(HandshakeRejection { code: RejectionCode::NoCluster, .. })
         );
         // The bulk link logs failures only at debug level: the message link to the same peer fails too, and logs the warning.
         if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk || is_early {
@@ -540,18 +540,18 @@ impl Worker {
 }
 
 /// Waits for the end of the connection. The peer never sends on it, so any received byte is an error.
-async fn watch(read: &mut ReadHalf<Stream>) -> LinkError {
-    const DOING: &str = "it was open";
+async fn wait_closed(read: &mut ReadHalf<Stream>) -> LinkError {
+    const OPERATION: &str = "it was open";
     let mut byte = [0u8; 1];
     match read.read(&mut byte).await {
-        Ok(0) => LinkError::Closed { doing: DOING },
+        Ok(0) => LinkError::Closed { operation: OPERATION },
         // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => LinkError::Closed { doing: DOING },
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => LinkError::Closed { operation: OPERATION },
         Ok(_) => HandshakeError::Malformed {
             what: "unexpected bytes after the handshake answer on a send-only connection",
         }
         .into(),
-        Err(source) => LinkError::Io { doing: "reading", source },
+        Err(source) => LinkError::Io { operation: "reading", source },
     }
 }
 
@@ -562,31 +562,31 @@ async fn write_all(
     mut bytes: impl Buf,
     write_timeout_ms: u64,
 ) -> Result<(), LinkError> {
-    const DOING: &str = "writing";
+    const OPERATION: &str = "writing";
     while bytes.has_remaining() {
         let written = timeout(Duration::from_millis(write_timeout_ms), write.write_buf(&mut bytes)).await;
-        let written = written.map_err(|_| LinkError::Timeout { doing: DOING, after_ms: write_timeout_ms })?;
+        let written = written.map_err(|_| LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms })?;
         match written {
-            Ok(0) => return Err(LinkError::Closed { doing: DOING }),
+            Ok(0) => return Err(LinkError::Closed { operation: OPERATION }),
             Ok(_) => {}
-            Err(source) => return Err(LinkError::Io { doing: DOING, source }),
+            Err(source) => return Err(LinkError::Io { operation: OPERATION, source }),
         }
     }
     // TLS may still buffer the last bytes, so flush them.
     match timeout(Duration::from_millis(write_timeout_ms), write.flush()).await {
-        Ok(flushed) => flushed.map_err(|source| LinkError::Io { doing: DOING, source }),
-        Err(_) => Err(LinkError::Timeout { doing: DOING, after_ms: write_timeout_ms }),
+        Ok(flushed) => flushed.map_err(|source| LinkError::Io { operation: OPERATION, source }),
+        Err(_) => Err(LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms }),
     }
 }
 
 /// The part of a pause between connection attempts that [`Link::reconnect_now`] does not cut.
-const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
 /// The state of a link whose peer is up while the bootstrap is not complete.
 const NO_CLUSTER: &str = "the peer is up; waiting for the bootstrap of the cluster";
 
 /// The pause between two bootstrap probes.
-const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(50);
+const BOOTSTRAP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The maximum number of IP addresses to try when connecting to a peer's host name.
 const MAX_ADDRESSES: usize = 8;

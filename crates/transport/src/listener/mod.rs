@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_raft::types::{ClusterId, NodeId};
-use quorate_tls::{Shown as Certificate, Stream};
+use quorate_tls::{PeerCertificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -16,10 +16,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::handshake::endpoint::{Endpoint, Opener, Shown, certificate_ends, check_certificate, check_peer};
-use crate::error::{FrameError, LinkError, Refusal, RefusalCode};
+use crate::handshake::endpoint::{Endpoint, Direction, StorageIdentity, certificate_invalidated, check_certificate, check_peer};
+use crate::error::{FrameError, LinkError, HandshakeRejection, RejectionCode};
 use crate::frame::{Frame, FrameReader};
-use crate::handshake::message::{Answer, Hello, Lane, Welcome, read_message};
+use crate::handshake::message::{HandshakeResponse, Hello, Lane, HandshakeAck, read_message};
 use crate::socket;
 use crate::task::{self, Task};
 
@@ -32,12 +32,12 @@ pub struct Inbound {
     pub frames: Vec<Frame>,
     /// The bytes that the frames reserve in the inbox's memory budget. Keep this value with the frames, and drop it
     /// when they are taken from the inbox.
-    pub room: Room,
+    pub permit: InboxPermit,
 }
 
 /// A reservation of bytes against `max_inbound_bytes` and `max_inbound_bytes_total`. Dropping it releases the bytes.
 #[derive(Debug)]
-pub struct Room(#[expect(dead_code, reason = "dropping it is its use")] [OwnedSemaphorePermit; 2]);
+pub struct InboxPermit(#[expect(dead_code, reason = "dropping it is its use")] [OwnedSemaphorePermit; 2]);
 
 /// The state of the incoming connections, for metrics and status.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl Listener {
         let node = endpoint.identity.node;
         let budgets = InboundBudgets {
             all: Arc::new(Semaphore::new(endpoint.config.max_inbound_bytes_total)),
-            strangers: Arc::new(Semaphore::new(endpoint.config.max_inbound_bytes)),
+            non_members: Arc::new(Semaphore::new(endpoint.config.max_inbound_bytes)),
         };
         let shared = Arc::new(ListenerState {
             endpoint,
@@ -120,8 +120,8 @@ impl Listener {
             budgets,
             counts: InboundCounts::default(),
         });
-        let door = Arc::new(Door { shared: shared.clone(), inbox, decode });
-        task::spawn(tasks, Task::Accept { node }, accept(self.socket, door, tasks.clone()));
+        let context = Arc::new(AcceptContext { shared: shared.clone(), inbox, decode });
+        task::spawn(tasks, Task::Accept { node }, accept(self.socket, context, tasks.clone()));
         ListenerHandle { shared }
     }
 }
@@ -178,12 +178,12 @@ struct InboundBudgets {
     /// The byte budget that all connections share.
     all: Arc<Semaphore>,
     /// The byte budget that the connections of non-members share.
-    strangers: Arc<Semaphore>,
+    non_members: Arc<Semaphore>,
 }
 
 /// An accepted connection.
 #[derive(Debug)]
-struct Accepted {
+struct Connection {
     number: u64,
     /// Cancelling this token closes the connection.
     end: CancellationToken,
@@ -196,7 +196,7 @@ struct Accepted {
 #[derive(Debug, Default)]
 struct Connections {
     /// The accepted connections: at most one for each combination of peer and lane (messages or bulk transfers).
-    connections: BTreeMap<(NodeId, Lane), Accepted>,
+    connections: BTreeMap<(NodeId, Lane), Connection>,
     /// The running handshakes by number, each with a token that ends it. Invariant: at most `max_handshakes`.
     handshakes: BTreeMap<u64, CancellationToken>,
     /// A counter that numbers the incoming connections. It holds the last number that was assigned.
@@ -215,8 +215,8 @@ struct LoggedFailure {
 impl Connections {
     /// Whether a failed handshake is logged as a warning: once for each new reason, and at most once a second. Without
     /// this limit any host that can reach the port could fill the disk with log lines.
-    fn is_worth_a_warning(&mut self, reason: &str, now: Instant) -> bool {
-        let is_known = |last: &LoggedFailure| last.reason == reason || now - last.at < WARNING_PAUSE;
+    fn should_warn(&mut self, reason: &str, now: Instant) -> bool {
+        let is_known = |last: &LoggedFailure| last.reason == reason || now - last.at < WARNING_INTERVAL;
         if self.last_failure.as_ref().is_some_and(is_known) {
             return false;
         }
@@ -225,7 +225,7 @@ impl Connections {
     }
 
     /// Closes the oldest connection that matches `counted`, if more than `max_len` connections match.
-    fn end_oldest(&mut self, max_len: usize, counted: impl Fn(&Accepted) -> bool) {
+    fn close_oldest(&mut self, max_len: usize, counted: impl Fn(&Connection) -> bool) {
         let all = || self.connections.iter().filter(|(_, connection)| counted(connection));
         if all().count() > max_len
             && let Some(place) =
@@ -245,15 +245,15 @@ struct InboundCounts {
 }
 
 /// A connection after its handshake.
-struct Greeted {
+struct Established {
     stream: Stream,
-    certificate: Option<Certificate>,
+    certificate: Option<PeerCertificate>,
     peer: NodeId,
     lane: Lane,
 }
 
 /// The data that each connection task needs.
-struct Door<M, D> {
+struct AcceptContext<M, D> {
     shared: Arc<ListenerState>,
     inbox: mpsc::Sender<M>,
     decode: D,
@@ -261,12 +261,12 @@ struct Door<M, D> {
 
 /// Accepts connections and starts a task for each. If more than `max_handshakes` handshakes are running, the oldest is aborted. A real peer finishes
 /// its handshake in milliseconds, so connections that send nothing cannot lock it out.
-async fn accept<M, D>(socket: TcpListener, door: Arc<Door<M, D>>, tasks: TaskTracker)
+async fn accept<M, D>(socket: TcpListener, context: Arc<AcceptContext<M, D>>, tasks: TaskTracker)
 where
     M: Send + 'static,
     D: Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
 {
-    let shared = door.shared.clone();
+    let shared = context.shared.clone();
     // An aborted connection keeps its socket until its task runs. Without this bound, a burst of connections could take the log's file descriptors.
     let config = &shared.endpoint.config;
     let sockets = Arc::new(Semaphore::new(config.max_handshakes + config.max_connections + 1));
@@ -274,8 +274,8 @@ where
         while let Ok(permit) = Arc::clone(&sockets).acquire_owned().await {
             match socket.accept().await {
                 Ok((stream, address)) => {
-                    let (number, crowded_out) = shared.begin_handshake();
-                    let connection = door.clone().connection(stream, number, crowded_out);
+                    let (number, evicted) = shared.begin_handshake();
+                    let connection = context.clone().connection(stream, number, evicted);
                     task::spawn(&tasks, Task::Inbound { address }, async move {
                         connection.await;
                         drop(permit);
@@ -285,7 +285,7 @@ where
                     // Most likely the process has no free file descriptor. The pause gives other connections time to
                     // close.
                     tracing::warn!(%error, "cannot accept a connection of a peer, trying again");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -296,43 +296,43 @@ where
     }
 }
 
-impl<M, D> Door<M, D>
+impl<M, D> AcceptContext<M, D>
 where
     M: Send + 'static,
     D: Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
 {
     /// The task of one connection.
-    async fn connection(self: Arc<Self>, stream: TcpStream, number: u64, crowded_out: CancellationToken) {
+    async fn connection(self: Arc<Self>, stream: TcpStream, number: u64, evicted: CancellationToken) {
         let shared = &self.shared;
         let config = &shared.endpoint.config;
         let handshake = async {
-            timeout(config.handshake_timeout(), shared.shake_hands(stream)).await.unwrap_or(Err(
+            timeout(config.handshake_timeout(), shared.handshake(stream)).await.unwrap_or(Err(
                 LinkError::Timeout {
-                    doing: "waiting for the handshake",
+                    operation: "waiting for the handshake",
                     after_ms: config.handshake_timeout_ms,
                 },
             ))
         };
-        let greeted = tokio::select! {
+        let established = tokio::select! {
             () = shared.stop.cancelled() => return,
-            () = crowded_out.cancelled() => Err(LinkError::CrowdedOut),
-            greeted = handshake => greeted,
+            () = evicted.cancelled() => Err(LinkError::Evicted),
+            established = handshake => established,
         };
         shared.end_handshake(number);
-        let Greeted { mut stream, certificate, peer, lane } = match greeted {
-            Ok(greeted) => greeted,
+        let Established { mut stream, certificate, peer, lane } = match established {
+            Ok(established) => established,
             Err(LinkError::Bootstrapping(_)) => return,
-            Err(error) => return shared.note_failed_handshake(&error),
+            Err(error) => return shared.record_failed_handshake(&error),
         };
         let is_member = (shared.endpoint.is_member)(peer);
         let (end, ended) = (CancellationToken::new(), CancellationToken::new());
         let _ended = ended.clone().drop_guard();
-        let connection = Accepted { number, end: end.clone(), ended, is_member };
+        let connection = Connection { number, end: end.clone(), ended, is_member };
         let Ok(older) = shared.register(peer, lane, connection) else { return };
         let since = Instant::now();
-        // Log the connection only once it has lasted for `BRIEF`. A peer that refuses this node reconnects twice a second, which would fill the log.
-        let told = async {
-            tokio::time::sleep(BRIEF).await;
+        // Log the connection only once it has lasted for `MIN_LOGGED_LIFETIME`. A peer that refuses this node reconnects twice a second, which would fill the log.
+        let log_connected = async {
+            tokio::time::sleep(MIN_LOGGED_LIFETIME).await;
             tracing::info!(%peer, "a peer has connected");
             std::future::pending().await
         };
@@ -346,9 +346,9 @@ where
         let error = tokio::select! {
             () = shared.stop.cancelled() => LinkError::Stopping,
             () = end.cancelled() => LinkError::Replaced,
-            error = certificate_ends(shared.endpoint.tls.clone(), certificate) => error,
+            error = certificate_invalidated(shared.endpoint.tls.clone(), certificate) => error,
             error = receive => error,
-            error = told => error,
+            error = log_connected => error,
         };
         // Do not end this task before the peer's previous connection has ended. The peer's next connection waits only for this task. If this task
         // ended early, the next connection could deliver frames while the previous connection still delivers older frames.
@@ -362,7 +362,7 @@ where
         if !cut && matches!(error, LinkError::Frame(_) | LinkError::Body(_)) {
             shared.counts.connections_corrupt.fetch_add(1, Ordering::Relaxed);
             tracing::error!(%peer, reason = %error, "closing a connection: the peer sent an invalid message");
-        } else if since.elapsed() < BRIEF {
+        } else if since.elapsed() < MIN_LOGGED_LIFETIME {
             tracing::debug!(%peer, reason = %error, "the connection of a peer has ended at once");
         } else {
             tracing::info!(%peer, reason = %error, "the connection of a peer has ended");
@@ -373,22 +373,22 @@ where
     async fn receive(&self, peer: NodeId, is_member: bool, stream: &mut Stream) -> LinkError {
         let config = &self.shared.endpoint.config;
         let mut reader = FrameReader::new(config.max_frame_body_bytes, config.read_buffer_bytes);
-        let strangers = &self.shared.budgets.strangers;
+        let non_members = &self.shared.budgets.non_members;
         let budget = if is_member {
             Arc::new(Semaphore::new(config.max_inbound_bytes))
         } else {
-            Arc::clone(strangers)
+            Arc::clone(non_members)
         };
         loop {
             let count = match stream.read_buf(reader.space()).await {
                 Ok(count) => count,
                 // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
-                Err(source) => return LinkError::Io { doing: "reading", source },
+                Err(source) => return LinkError::Io { operation: "reading", source },
             };
             if count == 0 {
                 return match reader.finish() {
-                    Ok(()) => LinkError::Closed { doing: "it was open" },
+                    Ok(()) => LinkError::Closed { operation: "it was open" },
                     Err(error) => error.into(),
                 };
             }
@@ -418,8 +418,8 @@ where
                 let bytes = u32::try_from(bytes).expect("the bound on max_inbound_bytes fits 32 bits");
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
                 let shared = Arc::clone(&self.shared.budgets.all).acquire_many_owned(bytes).await;
-                let room = Room([own, shared].map(|room| room.expect("nobody closes a budget")));
-                let message = (self.decode)(Inbound { from: peer, frames, room }).map_err(LinkError::Body)?;
+                let permit = InboxPermit([own, shared].map(|permit| permit.expect("nobody closes a budget")));
+                let message = (self.decode)(Inbound { from: peer, frames, permit }).map_err(LinkError::Body)?;
                 self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
             }
             if end? {
@@ -452,81 +452,81 @@ fn take_frames(
 
 impl ListenerState {
     /// The called node's side of the handshake.
-    async fn shake_hands(&self, stream: TcpStream) -> Result<Greeted, LinkError> {
+    async fn handshake(&self, stream: TcpStream) -> Result<Established, LinkError> {
         socket::prepare(&stream, &self.endpoint.config)
-            .map_err(|source| LinkError::Io { doing: "setting up the socket", source })?;
+            .map_err(|source| LinkError::Io { operation: "setting up the socket", source })?;
         let (mut stream, certificate) = match &self.endpoint.tls {
             None => (Stream::Plain(stream), None),
             Some(tls) => {
                 let accepted = tls.accept_node(stream).await;
-                let (stream, shown) = accepted
-                    .map_err(|source| LinkError::Io { doing: "encrypting the connection", source })?;
-                (stream, Some(shown))
+                let (stream, certificate) = accepted
+                    .map_err(|source| LinkError::Io { operation: "encrypting the connection", source })?;
+                (stream, Some(certificate))
             }
         };
         let hello = read_message(&mut stream, Hello::decode).await?;
-        let verdict = match check_certificate(certificate.as_ref(), hello.from.node) {
-            Ok(()) => self.judge(&hello).await,
-            Err(refusal) => Err((refusal, format!("the caller says that it is {}", hello.from.node))),
+        let result = match check_certificate(certificate.as_ref(), hello.from.node) {
+            Ok(()) => self.check_hello(&hello).await,
+            Err(rejection) => Err((rejection, format!("the caller says that it is {}", hello.from.node))),
         };
-        let answer = match &verdict {
-            Ok(answer) => answer.clone(),
-            Err((refusal, _)) => Answer::Refused(refusal.clone()),
+        let response = match &result {
+            Ok(response) => response.clone(),
+            Err((rejection, _)) => HandshakeResponse::Rejected(rejection.clone()),
         };
         stream
-            .write_all(&answer.encode())
+            .write_all(&response.encode())
             .await
-            .map_err(|source| LinkError::Io { doing: "answering the handshake", source })?;
-        stream.flush().await.map_err(|source| LinkError::Io { doing: "answering the handshake", source })?;
-        match verdict {
-            Ok(Answer::Probed(_)) => Err(LinkError::Bootstrapping("answered a probe")),
-            Ok(_) => Ok(Greeted { stream, certificate, peer: hello.from.node, lane: hello.lane }),
-            Err((refusal, detail)) => {
+            .map_err(|source| LinkError::Io { operation: "answering the handshake", source })?;
+        stream.flush().await.map_err(|source| LinkError::Io { operation: "answering the handshake", source })?;
+        match result {
+            Ok(HandshakeResponse::Probed(_)) => Err(LinkError::Bootstrapping("answered a probe")),
+            Ok(_) => Ok(Established { stream, certificate, peer: hello.from.node, lane: hello.lane }),
+            Err((rejection, detail)) => {
                 // Shut down the write side first, so that the peer receives the refusal. Closing a socket with unread incoming data causes a TCP
                 // reset, which can discard the refusal.
-                stream.shutdown().await.map_err(|source| LinkError::Io { doing: "closing", source })?;
-                Err(LinkError::RefusedHere { refusal, detail })
+                stream.shutdown().await.map_err(|source| LinkError::Io { operation: "closing", source })?;
+                Err(LinkError::RejectedLocally { rejection, detail })
             }
         }
     }
 
     /// Accepts or refuses the handshake of a connecting node. The `String` in the error holds details for this node's diagnostic log.
-    async fn judge(&self, hello: &Hello) -> Result<Answer, (Refusal, String)> {
+    async fn check_hello(&self, hello: &Hello) -> Result<HandshakeResponse, (HandshakeRejection, String)> {
         let identity = self.endpoint.identity_for(hello.from.node);
-        let version = hello.judge(&identity, self.endpoint.config.max_wire_version);
-        let version = version.map_err(|refusal| {
+        let version = hello.validate(&identity, self.endpoint.config.max_wire_version);
+        let version = version.map_err(|rejection| {
             let detail = format!("this cluster is {}, the caller's {}", identity.cluster, hello.from.cluster);
-            (refusal, detail)
+            (rejection, detail)
         })?;
         let bootstrap = &self.endpoint.bootstrap;
         if let Some(probe) = &hello.probe {
-            return Ok(Answer::Probed(bootstrap.with(|state| state.on_probe(probe))));
+            return Ok(HandshakeResponse::Probed(bootstrap.with(|state| state.on_probe(probe))));
         }
         if identity.cluster == ClusterId::NIL {
             bootstrap.with(|state| state.on_called(hello.from.node, hello.from.cluster));
             let text = format!("{} has an empty data directory and belongs to no cluster yet", identity.node);
-            let refusal = Refusal { code: RefusalCode::NoCluster, text, known_start: None };
-            return Err((refusal, format!("the caller's cluster is {}", hello.from.cluster)));
+            let rejection = HandshakeRejection { code: RejectionCode::NoCluster, text, known_start: None };
+            return Err((rejection, format!("the caller's cluster is {}", hello.from.cluster)));
         }
-        let shown = Shown { incarnation: hello.from.incarnation, start: hello.start, behind: hello.behind };
-        check_peer(&self.endpoint, hello.from.node, shown, Opener::Peer).await?;
+        let storage = StorageIdentity { incarnation: hello.from.incarnation, start: hello.start, behind: hello.behind };
+        check_peer(&self.endpoint, hello.from.node, storage, Direction::Inbound).await?;
         let (start, behind) = ((self.endpoint.start)(), (self.endpoint.is_behind)());
-        let shown = Shown { incarnation: identity.incarnation, start, behind };
-        Ok(Answer::Welcome(Welcome { version, node: identity.node, shown }))
+        let storage = StorageIdentity { incarnation: identity.incarnation, start, behind };
+        Ok(HandshakeResponse::Accepted(HandshakeAck { version, node: identity.node, storage }))
     }
 
     /// Registers a new handshake, and ends the oldest one if there are too many.
     fn begin_handshake(&self) -> (u64, CancellationToken) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.newest += 1;
-        let (number, crowded_out) = (state.newest, CancellationToken::new());
-        state.handshakes.insert(number, crowded_out.clone());
+        let (number, evicted) = (state.newest, CancellationToken::new());
+        state.handshakes.insert(number, evicted.clone());
         if state.handshakes.len() > self.endpoint.config.max_handshakes
             && let Some((_, oldest)) = state.handshakes.pop_first()
         {
             oldest.cancel();
         }
-        (number, crowded_out)
+        (number, evicted)
     }
 
     fn end_handshake(&self, number: u64) {
@@ -544,7 +544,7 @@ impl ListenerState {
         &self,
         peer: NodeId,
         lane: Lane,
-        connection: Accepted,
+        connection: Connection,
     ) -> Result<Option<CancellationToken>, LinkError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.connections.get(&(peer, lane)).is_some_and(|current| current.number > connection.number) {
@@ -555,8 +555,8 @@ impl ListenerState {
             older.end.cancel();
         }
         let config = &self.endpoint.config;
-        state.end_oldest(config.max_strangers, |connection| !connection.is_member);
-        state.end_oldest(config.max_connections, |_| true);
+        state.close_oldest(config.max_non_member_connections, |connection| !connection.is_member);
+        state.close_oldest(config.max_connections, |_| true);
         Ok(older.map(|older| older.ended))
     }
 
@@ -568,14 +568,14 @@ impl ListenerState {
     }
 
     /// Counts a failed handshake and logs it.
-    fn note_failed_handshake(&self, error: &LinkError) {
+    fn record_failed_handshake(&self, error: &LinkError) {
         self.counts.handshakes_failed.fetch_add(1, Ordering::Relaxed);
         let reason = error.to_string();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         // Founders that learn of their cluster a moment before this node are no cause for a warning.
         let is_early =
-            matches!(error, LinkError::RefusedHere { refusal, .. } if refusal.code == RefusalCode::NoCluster);
-        if !is_early && state.is_worth_a_warning(&reason, Instant::now()) {
+            matches!(error, LinkError::RejectedLocally { rejection, .. } if rejection.code == RejectionCode::NoCluster);
+        if !is_early && state.should_warn(&reason, Instant::now()) {
             tracing::warn!(%reason, "a connection on the peer port failed before it was accepted");
         } else {
             tracing::debug!(%reason, "a connection on the peer port failed before it was accepted");
@@ -584,14 +584,14 @@ impl ListenerState {
 }
 
 /// The pause after an error of `accept`.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The estimated size of a decoded message. It counts toward the inbox's byte budget in addition to the frame.
 const MESSAGE_BYTES: usize = 128;
 /// The minimum duration of a connection that is logged at info level. A shorter connection is logged at debug level. An invalid message is always
 /// logged as an error.
-const BRIEF: Duration = Duration::from_secs(1);
+const MIN_LOGGED_LIFETIME: Duration = Duration::from_secs(1);
 /// The shortest time between two warnings about failed handshakes.
-const WARNING_PAUSE: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -615,7 +615,7 @@ mod tests {
     fn failed_handshakes_do_not_fill_the_log() {
         let (mut state, begin) = (Connections::default(), Instant::now());
         let mut warns = |reason: &str, after_ms| {
-            state.is_worth_a_warning(reason, begin + Duration::from_millis(after_ms))
+            state.should_warn(reason, begin + Duration::from_millis(after_ms))
         };
         assert!(warns("wrong cluster", 0));
         assert!(!warns("corrupt", 999), "the last warning is less than a second old");

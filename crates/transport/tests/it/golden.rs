@@ -8,7 +8,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
-use quorate_transport::{Answer, Hello, Identity, Lane, Refusal, RefusalCode, Shown, Welcome};
+use quorate_transport::{HandshakeResponse, Hello, Identity, Lane, HandshakeRejection, RejectionCode, StorageIdentity, HandshakeAck};
 
 use crate::support::{bytes_of, frame};
 
@@ -20,13 +20,13 @@ fn the_bytes_of_version_1_are_as_recorded() {
     let start = StartId { number: 3, value: 0x3333 };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
     let hello = Hello { min_version: 1, max_version: 1, from, start, to, lane, behind: false, probe: None };
-    let welcome =
-        Welcome { version: 1, node: to, shown: Shown { incarnation: 0xFEDC, start, behind: false } };
-    let refusal = Refusal { code: RefusalCode::WrongNode, text: "this is n3".to_owned(), known_start: None };
+    let ack =
+        HandshakeAck { version: 1, node: to, storage: StorageIdentity { incarnation: 0xFEDC, start, behind: false } };
+    let rejection = HandshakeRejection { code: RejectionCode::WrongNode, text: "this is n3".to_owned(), known_start: None };
     let messages: [(&str, Vec<u8>); 5] = [
         ("hello", hello.encode()),
-        ("welcome", Answer::Welcome(welcome).encode()),
-        ("refused", Answer::Refused(refusal).encode()),
+        ("welcome", HandshakeResponse::Accepted(ack).encode()),
+        ("refused", HandshakeResponse::Rejected(rejection).encode()),
         ("empty frame", bytes_of(&[frame(1, Bytes::new())]).to_vec()),
         ("frame", bytes_of(&[frame(2, "a body")]).to_vec()),
     ];

@@ -3,7 +3,7 @@
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    Answer, HandshakeError, Hello, Identity, Lane, MAX_WIRE_VERSION, Refusal, RefusalCode, Shown, Welcome,
+    HandshakeResponse, HandshakeError, Hello, Identity, Lane, MAX_WIRE_VERSION, HandshakeRejection, RejectionCode, StorageIdentity, HandshakeAck,
 };
 
 use crate::support::START;
@@ -19,14 +19,14 @@ fn hello() -> Hello {
     Hello { min_version: 0, max_version: 3, from, start: START, to, lane, behind: false, probe: None }
 }
 
-fn answers() -> [Answer; 3] {
+fn responses() -> [HandshakeResponse; 3] {
     let text = "n2 does not know n1".to_owned();
-    let shown = Shown { incarnation: u128::MAX, start: START, behind: false };
+    let storage = StorageIdentity { incarnation: u128::MAX, start: START, behind: false };
     [
-        Answer::Welcome(Welcome { version: 0, node: NodeId::new(2), shown }),
-        Answer::Refused(Refusal { code: RefusalCode::UnknownNode, text: text.clone(), known_start: None }),
-        Answer::Refused(Refusal {
-            code: RefusalCode::OlderStart,
+        HandshakeResponse::Accepted(HandshakeAck { version: 0, node: NodeId::new(2), storage }),
+        HandshakeResponse::Rejected(HandshakeRejection { code: RejectionCode::UnknownNode, text: text.clone(), known_start: None }),
+        HandshakeResponse::Rejected(HandshakeRejection {
+            code: RejectionCode::StaleStart,
             text,
             known_start: Some(StartId { number: 8, value: 9 }),
         }),
@@ -84,15 +84,15 @@ fn check<T: PartialEq + std::fmt::Debug>(
 #[test]
 fn messages_are_read_back_or_refused() {
     check(&hello(), &hello().encode(), Hello::decode);
-    for answer in answers() {
-        check(&answer, &answer.encode(), Answer::decode);
+    for response in responses() {
+        check(&response, &response.encode(), HandshakeResponse::decode);
     }
 }
 
 #[test]
 fn what_is_no_handshake_is_named() {
     let hello = hello().encode();
-    let welcome = answers()[0].encode();
+    let ack = responses()[0].encode();
     let mut zero_node = hello.clone();
     zero_node[16 + 24..16 + 32].fill(0);
     let mut too_long = hello.clone();
@@ -113,26 +113,26 @@ fn what_is_no_handshake_is_named() {
         (&extend(&zero_node, &[]), malformed("a node id is out of range")),
         (&extend(&backward, &[]), malformed("the oldest version is above the newest")),
         (&followed, malformed("unexpected bytes before the handshake was answered")),
-        (&welcome, malformed("an answer instead of the caller's first message")),
+        (&ack, malformed("an answer instead of the caller's first message")),
     ];
     for (bytes, error) in cases {
         assert_eq!(Hello::decode(bytes), Err(error), "{}", String::from_utf8_lossy(bytes));
     }
-    assert_eq!(Answer::decode(&hello), Err(malformed("a caller's first message instead of an answer")));
+    assert_eq!(HandshakeResponse::decode(&hello), Err(malformed("a caller's first message instead of an answer")));
 }
 
 /// The text of a long refusal is truncated at a UTF-8 character boundary, so that it fits into a handshake message.
 #[test]
 fn a_long_refusal_is_cut() {
-    let refusal =
-        Refusal {
-            code: RefusalCode::Unanswered, text: format!("x{}", "é".repeat(2_000)), known_start: None
+    let rejection =
+        HandshakeRejection {
+            code: RejectionCode::CheckFailed, text: format!("x{}", "é".repeat(2_000)), known_start: None
         };
-    let bytes = Answer::Refused(refusal.clone()).encode();
-    let Ok(Answer::Refused(read)) = Answer::decode(&bytes) else {
+    let bytes = HandshakeResponse::Rejected(rejection.clone()).encode();
+    let Ok(HandshakeResponse::Rejected(read)) = HandshakeResponse::decode(&bytes) else {
         panic!("a refusal is read back as one");
     };
-    assert!(read.text.len() <= 900 && refusal.text.starts_with(&read.text), "{} bytes", read.text.len());
+    assert!(read.text.len() <= 900 && rejection.text.starts_with(&read.text), "{} bytes", read.text.len());
 }
 
 /// The answer of node 2 to each kind of caller.
@@ -147,22 +147,22 @@ fn each_wrong_caller_is_refused_by_name() {
         (Hello { max_version: 1, ..hello() }, Ok(1)),
         (
             Hello { min_version: 7, max_version: 9, ..hello() },
-            Err((RefusalCode::NoCommonVersion, "upgrade the older")),
+            Err((RejectionCode::NoCommonVersion, "upgrade the older")),
         ),
         (
             Hello { from: other_cluster, ..hello() },
-            Err((RefusalCode::WrongCluster, "the cluster token of another cluster")),
+            Err((RejectionCode::WrongCluster, "the cluster token of another cluster")),
         ),
-        (Hello { from: other_group, ..hello() }, Err((RefusalCode::WrongGroup, "serves group 0"))),
-        (Hello { to: NodeId::new(3), ..hello() }, Err((RefusalCode::WrongNode, "correct the address of n3"))),
-        (Hello { from: itself, ..hello() }, Err((RefusalCode::WrongNode, "two nodes were given the same"))),
+        (Hello { from: other_group, ..hello() }, Err((RejectionCode::WrongGroup, "serves group 0"))),
+        (Hello { to: NodeId::new(3), ..hello() }, Err((RejectionCode::WrongNode, "correct the address of n3"))),
+        (Hello { from: itself, ..hello() }, Err((RejectionCode::WrongNode, "two nodes were given the same"))),
     ];
     for (hello, expected) in cases {
-        match (hello.judge(&local, MAX_WIRE_VERSION), expected) {
+        match (hello.validate(&local, MAX_WIRE_VERSION), expected) {
             (Ok(version), Ok(expected)) => assert_eq!(version, expected),
-            (Err(refusal), Err((code, words))) => {
-                assert_eq!(refusal.code, code);
-                assert!(refusal.text.contains(words), "{:?} does not say {words:?}", refusal.text);
+            (Err(rejection), Err((code, words))) => {
+                assert_eq!(rejection.code, code);
+                assert!(rejection.text.contains(words), "{:?} does not say {words:?}", rejection.text);
             }
             (got, expected) => panic!("{got:?} instead of {expected:?}"),
         }
@@ -177,9 +177,9 @@ fn probes_replies_and_the_flag_behind_survive_the_wire() {
     let founders = (1..=31).map(|node| (NodeId::new(node), node << 40)).collect();
     let member = ProbeReply::Member(ClusterRecord { id: sent.from.cluster, founders });
     let replies = [ProbeReply::Empty { incarnation: 5 }, member, ProbeReply::Busy, ProbeReply::Mismatch];
-    let shown = Shown { incarnation: 1, start: START, behind: true };
-    let welcome = Answer::Welcome(Welcome { version: 1, node: sent.to, shown });
-    for answer in replies.map(Answer::Probed).into_iter().chain([welcome]) {
-        assert_eq!(Answer::decode(&answer.encode()), Ok(answer));
+    let storage = StorageIdentity { incarnation: 1, start: START, behind: true };
+    let ack = HandshakeResponse::Accepted(HandshakeAck { version: 1, node: sent.to, storage });
+    for response in replies.map(HandshakeResponse::Probed).into_iter().chain([ack]) {
+        assert_eq!(HandshakeResponse::decode(&response.encode()), Ok(response));
     }
 }

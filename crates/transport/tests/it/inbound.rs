@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_raft::types::{ClusterId, NodeId};
-use quorate_transport::{Answer, Hello, Identity, RefusalCode, SendError, TransportConfig};
+use quorate_transport::{HandshakeResponse, Hello, Identity, RejectionCode, SendError, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tracing::span::{Attributes, Id, Record};
@@ -14,19 +14,19 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use crate::support::{CLUSTER, Node, bytes_of, call, closed, config, frame, hello, identity, soon, until};
 
 /// The caller is refused with `code`, and the connection is closed after the answer.
-async fn check_refused(hello: Hello, code: RefusalCode) {
+async fn check_refused(hello: Hello, code: RejectionCode) {
     let two = Node::new(identity(2), config());
     let listener = two.listen().await;
-    let (mut stream, answer) = call(listener.local_addr(), &hello).await;
-    let Answer::Refused(refusal) = answer else {
+    let (mut stream, response) = call(listener.local_addr(), &hello).await;
+    let HandshakeResponse::Rejected(rejection) = response else {
         panic!("{hello:?} was accepted");
     };
-    assert_eq!(refusal.code, code, "{}", refusal.text);
+    assert_eq!(rejection.code, code, "{}", rejection.text);
     // Regression test: a refusal revealed the correct cluster id and incarnation to the caller (Q07).
     for secret in
         [CLUSTER.to_string(), format!("{:x}", identity(1).incarnation), identity(1).incarnation.to_string()]
     {
-        assert!(!refusal.text.contains(&secret), "{}", refusal.text);
+        assert!(!rejection.text.contains(&secret), "{}", rejection.text);
     }
     closed(&mut stream).await;
     until(|| (listener.status().handshakes_failed == 1).then_some(())).await;
@@ -38,15 +38,15 @@ async fn check_refused(hello: Hello, code: RefusalCode) {
 async fn each_wrong_caller_is_refused() {
     check_refused(
         Hello { min_version: 7, max_version: 9, ..hello(identity(1), 2) },
-        RefusalCode::NoCommonVersion,
+        RejectionCode::NoCommonVersion,
     )
     .await;
     let stranger = Identity { cluster: ClusterId([8; 16]), ..identity(1) };
-    check_refused(hello(stranger, 2), RefusalCode::WrongCluster).await;
-    check_refused(hello(identity(1), 3), RefusalCode::WrongNode).await;
-    check_refused(hello(identity(44), 2), RefusalCode::UnknownNode).await;
+    check_refused(hello(stranger, 2), RejectionCode::WrongCluster).await;
+    check_refused(hello(identity(1), 3), RejectionCode::WrongNode).await;
+    check_refused(hello(identity(44), 2), RejectionCode::UnknownNode).await;
     let lost_disk = Identity { incarnation: 1, ..identity(1) };
-    check_refused(hello(lost_disk, 2), RefusalCode::OtherIncarnation).await;
+    check_refused(hello(lost_disk, 2), RejectionCode::OtherIncarnation).await;
 }
 
 /// Counts the log lines of the levels info, warn and error.
@@ -80,8 +80,8 @@ async fn a_peer_that_closes_each_connection_at_once_does_not_fill_the_log() {
     let two = Node::new(identity(2), config());
     let listener = two.listen().await;
     for _ in 0..5 {
-        let (stream, answer) = call(listener.local_addr(), &hello(identity(1), 2)).await;
-        assert!(matches!(answer, Answer::Welcome(_)), "{answer:?}");
+        let (stream, response) = call(listener.local_addr(), &hello(identity(1), 2)).await;
+        assert!(matches!(response, HandshakeResponse::Accepted(_)), "{response:?}");
         drop(stream);
     }
     until(|| listener.status().connected.is_empty().then_some(())).await;
@@ -115,8 +115,8 @@ async fn garbage_on_the_peer_port_is_closed() {
     }
     until(|| (listener.status().handshakes_failed == 6).then_some(())).await;
 
-    let (mut stream, answer) = call(listener.local_addr(), &hello(identity(1), 2)).await;
-    assert!(matches!(answer, Answer::Welcome(_)), "{answer:?}");
+    let (mut stream, response) = call(listener.local_addr(), &hello(identity(1), 2)).await;
+    assert!(matches!(response, HandshakeResponse::Accepted(_)), "{response:?}");
     stream.write_all(&bytes_of(&[frame(1, "x")])).await.expect("accepted");
     assert_eq!(two.frames().await, (NodeId::new(1), vec![frame(1, "x")]));
     two.stopped().await;
@@ -284,8 +284,8 @@ async fn silent_callers_do_not_keep_a_peer_out() {
     for _ in 0..200 {
         silent.push(TcpStream::connect(listener.local_addr()).await.expect("somebody listens"));
     }
-    let (_stream, answer) = call(listener.local_addr(), &hello(identity(1), 2)).await;
-    assert!(matches!(answer, Answer::Welcome(_)), "{answer:?}");
+    let (_stream, response) = call(listener.local_addr(), &hello(identity(1), 2)).await;
+    assert!(matches!(response, HandshakeResponse::Accepted(_)), "{response:?}");
     // Of the 200 silent connections, at most the newest 64 (`max_handshakes`) stay open.
     until(|| (listener.status().handshakes_failed >= 136).then_some(())).await;
     two.stopped().await;
@@ -294,7 +294,7 @@ async fn silent_callers_do_not_keep_a_peer_out() {
 /// Non-members (in this test the ids from 6 on) cannot displace the connections of members, even if they use many ids.
 #[tokio::test]
 async fn strangers_have_few_connections_and_take_none_from_members() {
-    let two = Node::new(identity(2), TransportConfig { max_strangers: 2, ..config() });
+    let two = Node::new(identity(2), TransportConfig { max_non_member_connections: 2, ..config() });
     let listener = two.listen().await;
     let mut open = Vec::new();
     for number in [1, 6, 7, 8, 9] {

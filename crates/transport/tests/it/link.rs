@@ -6,7 +6,7 @@ use quorate_raft::types::ClusterId;
 use quorate_transport::{Identity, LinkEvent, SendError, TransportConfig};
 use tokio::net::TcpListener;
 
-use crate::support::{Event, Node, answer, config, failed_with, frame, identity, until};
+use crate::support::{Event, Node, response, config, failed_with, frame, identity, until};
 
 #[tokio::test]
 async fn a_name_is_looked_up_until_one_of_its_addresses_answers() {
@@ -116,7 +116,7 @@ async fn a_node_that_answers_under_another_id_is_refused() {
     let one = Node::new(identity(1), config());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
-    let _stream = answer(&listener, identity(3)).await;
+    let _stream = response(&listener, identity(3)).await;
     failed_with(&link, "expected n2, but n3 answered").await;
     one.stopped().await;
 }
@@ -155,7 +155,7 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
     let mut one = Node::new(identity(1), config);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
-    let deaf = answer(&listener, identity(2)).await;
+    let deaf = response(&listener, identity(2)).await;
     one.up().await;
     let mut accepted = 0u64;
     // Yield after each frame, so that the link's task fills the socket buffers (some megabytes) before the send queue fills up.
@@ -203,7 +203,7 @@ async fn a_write_that_stands_still_ends_the_connection() {
     let mut one = Node::new(identity(1), TransportConfig { write_timeout_ms: 20, ..config() });
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
-    let _deaf = answer(&listener, identity(2)).await;
+    let _deaf = response(&listener, identity(2)).await;
     one.up().await;
     let reason = loop {
         let _ = link.try_send(frame(1, vec![0; 100_000]));
@@ -246,7 +246,7 @@ async fn a_peer_that_hangs_holds_up_no_other() {
     let mut one = Node::new(identity(1), patient);
     let deaf = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let to_deaf = one.link(2, deaf.local_addr().expect("bound").to_string());
-    let _stream = answer(&deaf, identity(2)).await;
+    let _stream = response(&deaf, identity(2)).await;
     one.up().await;
     while to_deaf.try_send(frame(1, vec![0; 1_000_000])) != Err(SendError::Full) {
         tokio::task::yield_now().await;
@@ -269,7 +269,7 @@ async fn an_event_waits_for_a_full_inbox() {
     for number in 2..8 {
         let peer = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let link = one.link(number, peer.local_addr().expect("bound").to_string());
-        drop(answer(&peer, identity(number)).await);
+        drop(response(&peer, identity(number)).await);
         links.push(link);
     }
     // The inbox holds only four events, so the six links must wait to deliver their remaining events.
@@ -283,7 +283,7 @@ async fn an_event_waits_for_a_full_inbox() {
             Event::Link(LinkEvent::Up { .. }) => ups += 1,
             Event::Link(LinkEvent::Down { .. }) => downs += 1,
             Event::Link(LinkEvent::Unreachable { .. }) => {}
-            Event::Link(other @ LinkEvent::OlderStart { .. }) => {
+            Event::Link(other @ LinkEvent::StaleStart { .. }) => {
                 panic!("all starts are known, but {other:?} came")
             }
             Event::Inbound(other) => panic!("nobody sends, but {other:?} came"),

@@ -10,9 +10,9 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    Answer, Endpoint, Frame, Hello, Identity, Inbound, Lane, Link, LinkEvent, LinkStatus, Listener,
-    ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerFault, SharedBootstrap, Shown, TransportConfig,
-    Welcome,
+    HandshakeResponse, Endpoint, Frame, Hello, Identity, Inbound, Lane, Link, LinkEvent, LinkStatus, Listener,
+    ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerError, SharedBootstrap, StorageIdentity, TransportConfig,
+    HandshakeAck,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -42,7 +42,7 @@ pub(crate) fn identity(number: u64) -> Identity {
 
 /// A configuration with short reconnect pauses, so that the tests are quick.
 pub(crate) fn config() -> TransportConfig {
-    TransportConfig { backoff_first_ms: 1, max_backoff_ms: 5, ..TransportConfig::default() }
+    TransportConfig { initial_backoff_ms: 1, max_backoff_ms: 5, ..TransportConfig::default() }
 }
 
 /// The `StartId` that all test nodes send in their handshakes.
@@ -66,10 +66,10 @@ impl Node {
         config.validate().expect("the limits of a test fit together");
         let known: BTreeMap<NodeId, u128> =
             (1..=9).map(NodeId::new).map(|node| (node, 1_000 + u128::from(node.get()))).collect();
-        let check_peer = move |node, shown: Shown, _| match known.get(&node) {
-            None => Err(PeerFault::UnknownNode),
-            Some(known) if *known != shown.incarnation => Err(PeerFault::OtherIncarnation { known: *known }),
-            Some(_) if !shown.start.follows(START) => Err(PeerFault::OlderStart { known: START }),
+        let check_peer = move |node, storage: StorageIdentity, _| match known.get(&node) {
+            None => Err(PeerError::UnknownNode),
+            Some(known) if *known != storage.incarnation => Err(PeerError::OtherIncarnation { known: *known }),
+            Some(_) if !storage.start.follows(START) => Err(PeerError::StaleStart { known: START }),
             Some(_) => Ok(()),
         };
         let incarnation_for = Arc::new(move |_| identity.incarnation);
@@ -248,28 +248,28 @@ pub(crate) fn hello(from: Identity, to: u64) -> Hello {
 }
 
 /// Connects to a listener over a plain socket, sends `hello`, and returns the socket and the answer.
-pub(crate) async fn call(address: SocketAddr, hello: &Hello) -> (TcpStream, Answer) {
+pub(crate) async fn call(address: SocketAddr, hello: &Hello) -> (TcpStream, HandshakeResponse) {
     let mut stream = TcpStream::connect(address).await.expect("somebody listens");
     stream.write_all(&hello.encode()).await.expect("the listener reads");
     let mut bytes = Vec::new();
-    let answer = soon(async {
+    let response = soon(async {
         loop {
             assert_ne!(
                 stream.read_buf(&mut bytes).await.expect("the listener answers"),
                 0,
                 "closed without an answer"
             );
-            if let Ok(answer) = Answer::decode(&bytes) {
-                return answer;
+            if let Ok(response) = HandshakeResponse::decode(&bytes) {
+                return response;
             }
         }
     })
     .await;
-    (stream, answer)
+    (stream, response)
 }
 
 /// Accepts one connection on a plain socket and answers its handshake with the given identity.
-pub(crate) async fn answer(listener: &TcpListener, who: Identity) -> TcpStream {
+pub(crate) async fn response(listener: &TcpListener, who: Identity) -> TcpStream {
     let (mut stream, _) = soon(listener.accept()).await.expect("a caller comes");
     let mut bytes = Vec::new();
     while Hello::decode(&bytes).is_err() {
@@ -279,9 +279,9 @@ pub(crate) async fn answer(listener: &TcpListener, who: Identity) -> TcpStream {
             "closed without a hello"
         );
     }
-    let shown = Shown { incarnation: who.incarnation, start: START, behind: false };
-    let welcome = Welcome { version: MAX_WIRE_VERSION, node: who.node, shown };
-    stream.write_all(&Answer::Welcome(welcome).encode()).await.expect("the caller reads");
+    let storage = StorageIdentity { incarnation: who.incarnation, start: START, behind: false };
+    let ack = HandshakeAck { version: MAX_WIRE_VERSION, node: who.node, storage };
+    stream.write_all(&HandshakeResponse::Accepted(ack).encode()).await.expect("the caller reads");
     stream
 }
 

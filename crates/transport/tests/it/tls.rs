@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_tls::issue::{Authority, from_now};
+use quorate_tls::issue::{CertificateAuthority, valid_for};
 use quorate_tls::{Holder, Tls};
 use quorate_transport::Endpoint;
 
@@ -12,10 +12,10 @@ use crate::support::{Node, config, failed_with, frame, identity};
 /// Creates nodes 1, 2 and 3 with TLS. Node 3 deliberately gets a wrong certificate, issued for node 2.
 fn nodes() -> [Node; 3] {
     let dir = tempfile::tempdir().expect("a directory");
-    let authority = Authority::create(dir.path(), "orders").expect("an authority");
+    let authority = CertificateAuthority::create(dir.path(), "orders").expect("an authority");
     [(1, 1), (2, 2), (3, 2)].map(|(id, certified)| {
         let directory = dir.path().join(id.to_string());
-        let valid = from_now(Duration::from_secs(3_600));
+        let valid = valid_for(Duration::from_secs(3_600));
         authority.issue(&Holder::Node(certified), &[], valid, &directory).expect("a certificate");
         let mut node = Node::new(identity(id), config());
         let tls = Some(Tls::open(&directory).expect("a valid directory"));

@@ -5,14 +5,14 @@ use std::net::Ipv4Addr;
 use quorate_transport::{Link, LinkEvent, TransportConfig};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Event, Node, answer, config, failed_with, identity, soon};
+use crate::support::{Event, Node, response, config, failed_with, identity, soon};
 
 /// Connects node 1 to a fake node 2, and returns the fake's listener and connection.
 async fn connected() -> (Node, Link, TcpListener, TcpStream) {
     let mut one = Node::new(identity(1), config());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
-    let stream = answer(&listener, identity(2)).await;
+    let stream = response(&listener, identity(2)).await;
     one.up().await;
     (one, link, listener, stream)
 }
@@ -54,7 +54,7 @@ async fn resets_are_not_reported_even_if_one_hits_a_handshake() {
         drop(stream);
         one.down().await;
         drop(soon(listener.accept()).await);
-        stream = answer(&listener, identity(2)).await;
+        stream = response(&listener, identity(2)).await;
         let event = one.any_event().await;
         assert!(matches!(event, Event::Link(LinkEvent::Up { .. })), "{event:?}");
     }
@@ -64,7 +64,7 @@ async fn resets_are_not_reported_even_if_one_hits_a_handshake() {
 #[tokio::test]
 async fn a_link_that_was_never_up_reports_nothing_and_can_be_woken_from_its_backoff() {
     let days_ms = 1_000 * 24 * 3_600_000;
-    let config = TransportConfig { backoff_first_ms: days_ms, max_backoff_ms: days_ms, ..config() };
+    let config = TransportConfig { initial_backoff_ms: days_ms, max_backoff_ms: days_ms, ..config() };
     let mut one = Node::new(identity(1), config);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
@@ -73,7 +73,7 @@ async fn a_link_that_was_never_up_reports_nothing_and_can_be_woken_from_its_back
         failed_with(&link, "handshake").await;
         link.reconnect_now();
     }
-    let _stream = answer(&listener, identity(2)).await;
+    let _stream = response(&listener, identity(2)).await;
     let event = one.any_event().await;
     assert!(matches!(event, Event::Link(LinkEvent::Up { .. })), "{event:?}");
     one.stopped().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::meaning::Exit;
 use quorate_tls::Holder;
-use quorate_tls::issue::{Authority, from_now};
+use quorate_tls::issue::{CertificateAuthority, valid_for};
 
 use crate::error::CliError;
 use crate::output::Output;
@@ -50,7 +50,7 @@ pub(crate) enum CertCommand {
 pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, CliError> {
     match command {
         CertCommand::Init { domain, dir } => {
-            Authority::create(&dir, &domain)?;
+            CertificateAuthority::create(&dir, &domain)?;
             output.line(&dir.display().to_string())?;
             note(&format!(
                 "{}/ca.key signs certificates for this cluster: keep it off the nodes\n\
@@ -60,7 +60,7 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
         }
         CertCommand::Node { nodes, dir, days } => {
             let nodes = nodes.iter().map(|text| node(text)).collect::<Result<Vec<_>, _>>()?;
-            let authority = Authority::open(&dir)?;
+            let authority = CertificateAuthority::open(&dir)?;
             for (id, hosts) in nodes {
                 let directory = issue(&authority, &Holder::Node(id), &hosts, days, &dir)?;
                 output.line(&directory.display().to_string())?;
@@ -70,7 +70,7 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
             );
         }
         CertCommand::Client { name, dir, days } => {
-            let directory = issue(&Authority::open(&dir)?, &Holder::Client(name), &[], days, &dir)?;
+            let directory = issue(&CertificateAuthority::open(&dir)?, &Holder::Client(name), &[], days, &dir)?;
             output.line(&directory.display().to_string())?;
             note(&format!("next: export QUORATE_CERTS={}", directory.display()));
         }
@@ -80,7 +80,7 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
 
 /// Makes a certificate in a directory of its own: `node-1` or `client-alice`.
 pub(crate) fn issue(
-    authority: &Authority,
+    authority: &CertificateAuthority,
     holder: &Holder,
     hosts: &[String],
     days: u32,
@@ -91,7 +91,7 @@ pub(crate) fn issue(
     authority.issue(
         holder,
         hosts,
-        from_now(Duration::from_secs(u64::from(days) * 24 * 3_600)),
+        valid_for(Duration::from_secs(u64::from(days) * 24 * 3_600)),
         &directory,
     )?;
     Ok(directory)

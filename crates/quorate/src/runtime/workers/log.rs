@@ -10,7 +10,7 @@ use quorate_raft::entry::Entry;
 use quorate_raft::ready::Write;
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::apply::Applier;
-use quorate_replica::effect::{Answered, ApplyBatch, FetchPurpose};
+use quorate_replica::effect::{ProposalResponse, ApplyBatch, FetchPurpose};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::wire::PeerMessage;
 use quorate_replica::state_machine::StateMachine;
@@ -43,7 +43,7 @@ pub(crate) struct ReadJob {
 /// A job for the applier thread.
 pub(crate) enum ApplierJob {
     /// Apply a batch of committed entries, and answer the callers that wait for them.
-    Apply { batch: ApplyBatch, callers: Vec<(Ticket, oneshot::Sender<Answered>)> },
+    Apply { batch: ApplyBatch, callers: Vec<(Ticket, oneshot::Sender<ProposalResponse>)> },
     /// Run a read on the current state.
     Read {
         read: ReadMail,
@@ -314,11 +314,11 @@ impl<S: StateMachine> ApplierWorker<S> {
                     }
                     let now_us = self.clock.monotonic_us();
                     assert_eq!(
-                        applied.answers.len(),
+                        applied.responses.len(),
                         callers.len(),
                         "each local caller of a batch gets one answer"
                     );
-                    for (answer, (ticket, caller)) in applied.answers.into_iter().zip(callers) {
+                    for (answer, (ticket, caller)) in applied.responses.into_iter().zip(callers) {
                         assert_eq!(answer.ticket, ticket, "answers come in the order of the entries");
                         // Ignore a send error: the caller may have stopped waiting.
                         let _ = caller.send(answer.finish(now_us));

@@ -124,11 +124,11 @@ impl ChunkWorker {
                         tracing::warn!(%error, "the disk has no space for a peer's snapshot, retrying later");
                         // A snapshot chunk may be only partly written. Drop the transfer's state, so that the next attempt reloads it from disk.
                         self.arriving = None;
-                        Input::ChunkNoRoom
+                        Input::ChunkDiskFull
                     }
                     Err(error) => {
                         tracing::warn!(%error, "ignored an invalid chunk of a peer's snapshot");
-                        Input::ChunkRefused
+                        Input::ChunkInvalid
                     }
                 }),
                 ChunkJob::Discard => {
@@ -148,7 +148,7 @@ impl ChunkWorker {
         let read = SnapshotFile::open(&self.disk, &self.options, last).and_then(|file| {
             let Some(file) = file else { return Ok(Chunk::Gone) };
             let name = file.name();
-            Ok(file.chunk(chunk)?.map_or(Chunk::Gone, |bytes| Chunk::Here { name, chunk, bytes }))
+            Ok(file.chunk(chunk)?.map_or(Chunk::Gone, |bytes| Chunk::Found { name, chunk, bytes }))
         });
         match read {
             Ok(found) => Ok(found),
@@ -171,9 +171,9 @@ impl ChunkWorker {
             tracing::info!(last = %last, bytes = begun.name().bytes, found, "fetches a snapshot");
             self.arriving = Some(begun);
         } else {
-            let Some(arriving) = &mut self.arriving else { return Ok(Input::ChunkRefused) };
+            let Some(arriving) = &mut self.arriving else { return Ok(Input::ChunkInvalid) };
             if !arriving.take(chunk, bytes)? {
-                return Ok(Input::ChunkRefused);
+                return Ok(Input::ChunkInvalid);
             }
         }
         let arriving = self.arriving.take().expect("a chunk belongs to a snapshot that has begun");
@@ -184,6 +184,6 @@ impl ChunkWorker {
             self.arriving = Some(arriving);
             None
         };
-        Ok(Input::ChunkStored { name, next, chunks, whole })
+        Ok(Input::ChunkStored { name, next, chunks, meta: whole })
     }
 }

@@ -7,7 +7,7 @@ use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::apply::Applier;
-use quorate_replica::effect::{ApplyBatch, Outcome, Waiting};
+use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
@@ -83,8 +83,8 @@ fn add(term: u64, index: u64, timestamp_ms: u64, amount: u64) -> Entry {
     entry(term, index, timestamp_ms, Payload::Command(envelope(None, amount).encode().unwrap()))
 }
 
-fn waiting(index: u64, ticket: u64, forwarded: bool) -> Waiting {
-    Waiting { index: Index(index), ticket: Ticket(ticket), forwarded, trace: None }
+fn waiting(index: u64, ticket: u64, forwarded: bool) -> Waiter {
+    Waiter { index: Index(index), ticket: Ticket(ticket), forwarded, trace: None }
 }
 
 fn fresh() -> Applier<Tally> {
@@ -97,13 +97,13 @@ fn commands_are_applied_in_order_and_everything_else_is_skipped() {
     let bootstrap = entry(0, 1, 0, Payload::Membership(Membership::default().into()));
     let batch = ApplyBatch {
         entries: vec![bootstrap, entry(1, 2, 10, Payload::Noop), add(1, 3, 11, 5), add(2, 4, 11, 7)],
-        waiting: vec![waiting(3, 30, false), waiting(4, 40, true)],
+        waiters: vec![waiting(3, 30, false), waiting(4, 40, true)],
     };
     let applied = applier.apply(batch);
-    assert_eq!(applied.answers.len(), 1);
-    assert_eq!(applied.answers[0].ticket, Ticket(30));
-    assert_eq!(applied.answers[0].outcome, Ok(Bytes::copy_from_slice(&5u64.to_le_bytes())));
-    let Input::Applied { through, forwarded, unknown_sessions, marks: _, level: _, wake_at_ms: None } =
+    assert_eq!(applied.responses.len(), 1);
+    assert_eq!(applied.responses[0].ticket, Ticket(30));
+    assert_eq!(applied.responses[0].outcome, Ok(Bytes::copy_from_slice(&5u64.to_le_bytes())));
+    let Input::Applied { through, forwarded, unknown_sessions, checksums: _, level: _, wake_at_ms: None } =
         applied.report
     else {
         panic!("the report is what was applied");
@@ -141,9 +141,9 @@ fn a_request_id_is_told_to_the_state_machine_only_if_a_caller_gave_it() {
         .iter()
         .zip(1..)
         .map(|(command, index)| entry(1, index, 0, Payload::Command(command.encode().unwrap())));
-    applier.apply(ApplyBatch { entries: entries.collect(), waiting: vec![] });
-    let told: Vec<_> = applier.state().seen.iter().map(|context| context.request_id.clone()).collect();
-    assert_eq!(told, [Some(RequestId::Key(Bytes::from_static(b"k1"))), None, Some(given), None]);
+    applier.apply(ApplyBatch { entries: entries.collect(), waiters: vec![] });
+    let highest_seen: Vec<_> = applier.state().seen.iter().map(|context| context.request_id.clone()).collect();
+    assert_eq!(highest_seen, [Some(RequestId::Key(Bytes::from_static(b"k1"))), None, Some(given), None]);
     assert_eq!(applier.state().seen[0].actor.as_deref(), Some("ann"));
 }
 
@@ -155,7 +155,7 @@ fn a_session_that_a_local_proposal_misses_is_reported() {
         |index| entry(1, index, 0, Payload::Command(envelope(Some(id.clone()), 1).encode().unwrap()));
     let batch = ApplyBatch {
         entries: vec![missing(1), missing(2)],
-        waiting: vec![waiting(1, 1, true), waiting(2, 2, false)],
+        waiters: vec![waiting(1, 1, true), waiting(2, 2, false)],
     };
     let applied = applier.apply(batch);
     let Input::Applied { unknown_sessions, forwarded, .. } = applied.report else {
@@ -163,34 +163,34 @@ fn a_session_that_a_local_proposal_misses_is_reported() {
     };
     assert_eq!(unknown_sessions, [5], "of the local one only: the peer sees its own answer");
     assert_eq!(forwarded, [(Ticket(1), Err(ProposeError::SessionUnknown))]);
-    assert_eq!(applied.answers[0].outcome, Err(ProposeError::SessionUnknown));
+    assert_eq!(applied.responses[0].outcome, Err(ProposeError::SessionUnknown));
 }
 
 /// A node stops when a batch would make its state differ from that of other nodes.
 #[test]
 fn a_batch_out_of_order_stops_the_node() {
     let cases: Vec<(&str, ApplyBatch)> = vec![
-        ("a gap", ApplyBatch { entries: vec![add(1, 3, 0, 1)], waiting: vec![] }),
-        ("a repetition", ApplyBatch { entries: vec![add(1, 1, 0, 1)], waiting: vec![] }),
-        ("time that falls", ApplyBatch { entries: vec![add(1, 2, 99, 1)], waiting: vec![] }),
-        ("a term that falls", ApplyBatch { entries: vec![add(0, 2, 100, 1)], waiting: vec![] }),
-        ("a stranger", ApplyBatch { entries: vec![add(1, 2, 100, 1)], waiting: vec![waiting(9, 9, false)] }),
+        ("a gap", ApplyBatch { entries: vec![add(1, 3, 0, 1)], waiters: vec![] }),
+        ("a repetition", ApplyBatch { entries: vec![add(1, 1, 0, 1)], waiters: vec![] }),
+        ("time that falls", ApplyBatch { entries: vec![add(1, 2, 99, 1)], waiters: vec![] }),
+        ("a term that falls", ApplyBatch { entries: vec![add(0, 2, 100, 1)], waiters: vec![] }),
+        ("a stranger", ApplyBatch { entries: vec![add(1, 2, 100, 1)], waiters: vec![waiting(9, 9, false)] }),
         (
             "somebody who waits for a no-op",
             ApplyBatch {
                 entries: vec![entry(1, 2, 100, Payload::Noop)],
-                waiting: vec![waiting(2, 2, false)],
+                waiters: vec![waiting(2, 2, false)],
             },
         ),
         (
             "a panic of the state machine",
-            ApplyBatch { entries: vec![add(1, 2, 100, PANIC)], waiting: vec![] },
+            ApplyBatch { entries: vec![add(1, 2, 100, PANIC)], waiters: vec![] },
         ),
     ];
     for (what, batch) in cases {
         let stopped = std::panic::catch_unwind(move || {
             let mut applier = fresh();
-            applier.apply(ApplyBatch { entries: vec![add(1, 1, 100, 1)], waiting: vec![] });
+            applier.apply(ApplyBatch { entries: vec![add(1, 1, 100, 1)], waiters: vec![] });
             applier.apply(batch);
         });
         assert!(stopped.is_err(), "{what} passes");
@@ -201,7 +201,7 @@ fn a_batch_out_of_order_stops_the_node() {
 fn the_state_hash_tells_other_replies_and_other_places() {
     let hash = |entries: Vec<Entry>| {
         let mut applier = fresh();
-        applier.apply(ApplyBatch { entries, waiting: vec![] });
+        applier.apply(ApplyBatch { entries, waiters: vec![] });
         applier.state_hash()
     };
     let noop = || entry(1, 1, 0, Payload::Noop);
@@ -244,7 +244,7 @@ impl<const BINARY: usize> StateMachine for Worded<BINARY> {
 
 /// Applies four commands that fail to decode: one in a session, its retry, one with a request key, and one without a request id. Returns the state
 /// hash, the snapshot and the answers.
-fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<Outcome>) {
+fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
     let mut applier = Applier::new(Worded::<BINARY>, Level::FIRST, SessionLimits::default());
     let open = CommandEnvelope {
         kind: CommandKind::OpenSession,
@@ -265,32 +265,32 @@ fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<Outcome>) {
     let entries = [bootstrap].into_iter().chain(commands).zip(1..);
     let entries = entries.map(|(payload, index)| entry(1, index, 0, payload)).collect();
     let waiting = (3..7).map(|index| waiting(index, index, false)).collect();
-    let applied = applier.apply(ApplyBatch { entries, waiting });
+    let applied = applier.apply(ApplyBatch { entries, waiters: waiting });
     let mut bytes = Vec::new();
     applier.snapshot(Term(1)).1(&mut bytes).unwrap();
-    (applier.state_hash(), bytes, applied.answers.into_iter().map(|answer| answer.outcome).collect())
+    (applier.state_hash(), bytes, applied.responses.into_iter().map(|respond| respond.outcome).collect())
 }
 
 /// During a rolling upgrade two binaries run in one cluster. If they word a refusal differently, their states are still equal, and no node may be
 /// stopped.
 #[test]
 fn two_binaries_that_word_a_refusal_differently_hold_the_same_state() {
-    let (hash, bytes, answers) = refusals_of::<1>();
+    let (hash, bytes, responses) = refusals_of::<1>();
     let (other_hash, other_bytes, other_answers) = refusals_of::<2>();
     assert_eq!(hash, other_hash, "the running hash mixes the kind of a refusal, not its words");
     assert_eq!(bytes, other_bytes, "a snapshot holds no words of a binary");
-    let told = |binary| vec![Err(ProposeError::Malformed(format!("the words of binary {binary}"))); 4];
-    assert_eq!((answers, other_answers), (told(1), told(2)), "each answers in its own words, also again");
+    let highest_seen = |binary| vec![Err(ProposeError::Malformed(format!("the words of binary {binary}"))); 4];
+    assert_eq!((responses, other_answers), (highest_seen(1), highest_seen(2)), "each answers in its own words, also again");
 }
 
 #[test]
 fn batches_of_any_size_come_to_the_same() {
     let entries: Vec<Entry> = (1..=20).map(|index| add(1, index, index, index)).collect();
     let mut whole = fresh();
-    whole.apply(ApplyBatch { entries: entries.clone(), waiting: vec![] });
+    whole.apply(ApplyBatch { entries: entries.clone(), waiters: vec![] });
     let mut single = fresh();
     for entry in entries {
-        single.apply(ApplyBatch { entries: vec![entry], waiting: vec![] });
+        single.apply(ApplyBatch { entries: vec![entry], waiters: vec![] });
     }
     assert_eq!(whole.state(), single.state());
     assert_eq!(whole.state_hash(), single.state_hash());
@@ -301,6 +301,6 @@ fn batches_of_any_size_come_to_the_same() {
 fn the_time_of_a_read_is_not_earlier_than_an_entry_that_the_read_sees() {
     let mut applier = fresh();
     let bootstrap = entry(0, 1, 0, Payload::Membership(Membership::default().into()));
-    applier.apply(ApplyBatch { entries: vec![bootstrap, add(1, 2, 50, 5)], waiting: Vec::new() });
+    applier.apply(ApplyBatch { entries: vec![bootstrap, add(1, 2, 50, 5)], waiters: Vec::new() });
     assert_eq!([0, 49, 51].map(|leader_ms| applier.read_time_ms(leader_ms)), [50, 50, 51]);
 }

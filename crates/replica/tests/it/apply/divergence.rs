@@ -1,55 +1,55 @@
 //! The comparison of state hashes: differences are found, and a node stops if a quorum has another state.
 
 use quorate_raft::types::{Index, NodeId};
-use quorate_replica::apply::{STATE_MARK_EVERY, StateMark};
+use quorate_replica::apply::{CHECKSUM_INTERVAL, StateChecksum};
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
 
-use crate::support::single_node::{Solo, propose};
+use crate::support::single_node::{SingleNode, propose};
 
 fn heard(from: u64, index: u64, hash: u64) -> Input {
-    let marks = vec![StateMark { index: Index(index), hash }];
-    Input::Received { from: NodeId::new(from), message: PeerMessage::StateMarks { marks } }
+    let checksums = vec![StateChecksum { index: Index(index), hash }];
+    Input::Received { from: NodeId::new(from), message: PeerMessage::StateChecksums { checksums } }
 }
 
 /// Commits and applies `len` commands on the leader. No time passes.
-fn apply_commands(solo: &mut Solo, voters: u64, first_ticket: u64, len: u64) {
+fn apply_commands(driver: &mut SingleNode, voters: u64, first_ticket: u64, len: u64) {
     for n in 0..len {
-        solo.turn(vec![propose(first_ticket + n, None, 1, false)]);
-        solo.acknowledge_all(voters);
-        solo.apply();
+        driver.turn(vec![propose(first_ticket + n, None, 1, false)]);
+        driver.acknowledge_all(voters);
+        driver.apply();
     }
 }
 
 /// The state marks that were sent to node 2 since the last call, one list for each message.
-fn sent_marks(solo: &mut Solo) -> Vec<Vec<StateMark>> {
-    let marks = std::mem::take(&mut solo.sent).into_iter().filter_map(|(to, message)| match message {
-        PeerMessage::StateMarks { marks } if to == NodeId::new(2) => Some(marks),
+fn sent_marks(driver: &mut SingleNode) -> Vec<Vec<StateChecksum>> {
+    let checksums = std::mem::take(&mut driver.sent).into_iter().filter_map(|(to, message)| match message {
+        PeerMessage::StateChecksums { checksums } if to == NodeId::new(2) => Some(checksums),
         _ => None,
     });
-    marks.collect()
+    checksums.collect()
 }
 
 /// Returns the leader of a cluster with `voters` voters, and the first two state marks (state hashes at an index) that it has sent to node 2.
-fn leader_with_two_marks(voters: u64) -> (Solo, Vec<StateMark>) {
-    let mut solo = Solo::leader_of(voters, |_| {});
-    apply_commands(&mut solo, voters, 0, 2 * STATE_MARK_EVERY);
-    solo.tick(1);
-    let marks = sent_marks(&mut solo).concat();
-    assert_eq!(marks.iter().map(|mark| mark.index.0).collect::<Vec<_>>(), [64, 128]);
-    assert_ne!(marks[0].hash, marks[1].hash);
-    (solo, marks)
+fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
+    let mut driver = SingleNode::leader_of(voters, |_| {});
+    apply_commands(&mut driver, voters, 0, 2 * CHECKSUM_INTERVAL);
+    driver.tick(1);
+    let checksums = sent_marks(&mut driver).concat();
+    assert_eq!(checksums.iter().map(|checksum| checksum.index.0).collect::<Vec<_>>(), [64, 128]);
+    assert_ne!(checksums[0].hash, checksums[1].hash);
+    (driver, checksums)
 }
 
 /// Sends state hashes of peers to a leader, and asserts that the leader reports the `expected` mismatches. Each item of `said` is (peer, log index,
 /// whether the hash equals the leader's hash).
 fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)]) {
-    let (mut solo, marks) = leader_with_two_marks(voters);
+    let (mut driver, checksums) = leader_with_two_marks(voters);
     for (from, index, same) in said {
-        let own = marks.iter().find(|mark| mark.index.0 == *index).map_or(0, |mark| mark.hash);
-        solo.turn(vec![heard(*from, *index, if *same { own } else { own + 1 })]);
+        let own = checksums.iter().find(|checksum| checksum.index.0 == *index).map_or(0, |checksum| checksum.hash);
+        driver.turn(vec![heard(*from, *index, if *same { own } else { own + 1 })]);
     }
-    let seen: Vec<(u64, Vec<u64>, bool)> = solo
+    let seen: Vec<(u64, Vec<u64>, bool)> = driver
         .diverged
         .drain(..)
         .map(|(index, from, outvoted)| (index.0, from.into_iter().map(NodeId::get).collect(), outvoted))
@@ -61,17 +61,17 @@ fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)
 
 #[test]
 fn state_marks_are_sent_at_most_once_in_a_tick_and_none_is_lost() {
-    let indices = |solo: &mut Solo| -> Vec<Vec<u64>> {
-        sent_marks(solo).iter().map(|marks| marks.iter().map(|mark| mark.index.0).collect()).collect()
+    let indices = |driver: &mut SingleNode| -> Vec<Vec<u64>> {
+        sent_marks(driver).iter().map(|checksums| checksums.iter().map(|checksum| checksum.index.0).collect()).collect()
     };
-    let mut solo = Solo::leader_of(3, |_| {});
-    apply_commands(&mut solo, 3, 0, 3 * STATE_MARK_EVERY);
-    assert_eq!(indices(&mut solo), [[64]], "the first mark does not wait");
-    solo.tick(1);
-    assert_eq!(indices(&mut solo), [[128, 192]]);
-    solo.tick(1);
-    apply_commands(&mut solo, 3, 1_000, STATE_MARK_EVERY);
-    assert_eq!(indices(&mut solo), [[256]], "a turn without marks sends nothing, and delays nothing");
+    let mut driver = SingleNode::leader_of(3, |_| {});
+    apply_commands(&mut driver, 3, 0, 3 * CHECKSUM_INTERVAL);
+    assert_eq!(indices(&mut driver), [[64]], "the first mark does not wait");
+    driver.tick(1);
+    assert_eq!(indices(&mut driver), [[128, 192]]);
+    driver.tick(1);
+    apply_commands(&mut driver, 3, 1_000, CHECKSUM_INTERVAL);
+    assert_eq!(indices(&mut driver), [[256]], "a turn without marks sends nothing, and delays nothing");
 }
 
 #[test]
@@ -93,12 +93,12 @@ fn who_differs_from_a_quorum_that_agrees_is_outvoted() {
 /// hash. The node must report index 128.
 #[test]
 fn a_verdict_is_told_before_other_differences() {
-    let (mut solo, _) = leader_with_two_marks(3);
-    solo.turn(vec![heard(2, 128, 1)]);
-    solo.diverged.clear();
-    let marks = [64, 128].map(|index| StateMark { index: Index(index), hash: 1 }).to_vec();
-    solo.turn(vec![Input::Received { from: NodeId::new(3), message: PeerMessage::StateMarks { marks } }]);
-    assert_eq!(solo.diverged, [(Index(128), vec![NodeId::new(2), NodeId::new(3)], true)]);
+    let (mut driver, _) = leader_with_two_marks(3);
+    driver.turn(vec![heard(2, 128, 1)]);
+    driver.diverged.clear();
+    let checksums = [64, 128].map(|index| StateChecksum { index: Index(index), hash: 1 }).to_vec();
+    driver.turn(vec![Input::Received { from: NodeId::new(3), message: PeerMessage::StateChecksums { checksums } }]);
+    assert_eq!(driver.diverged, [(Index(128), vec![NodeId::new(2), NodeId::new(3)], true)]);
 }
 
 #[test]
@@ -116,24 +116,24 @@ fn notes_of_other_indices_and_of_strangers_are_compared_with_nothing() {
 /// A flood of hashes for much later indices does not evict them.
 #[test]
 fn a_node_that_is_behind_is_compared_when_it_gets_there() {
-    let (mut solo, _) = leader_with_two_marks(3);
+    let (mut driver, _) = leader_with_two_marks(3);
     for peer in [2, 3] {
-        solo.turn(vec![heard(peer, 192, 1), heard(peer, 64 * 2_000_000, 1)]);
-        solo.turn((10..4_000).map(|n| heard(peer, 64 * n, 1)).collect());
+        driver.turn(vec![heard(peer, 192, 1), heard(peer, 64 * 2_000_000, 1)]);
+        driver.turn((10..4_000).map(|n| heard(peer, 64 * n, 1)).collect());
     }
-    assert_eq!(solo.diverged, []);
-    apply_commands(&mut solo, 3, 1_000, STATE_MARK_EVERY);
-    assert_eq!(solo.diverged, [(Index(192), vec![NodeId::new(2), NodeId::new(3)], true)]);
+    assert_eq!(driver.diverged, []);
+    apply_commands(&mut driver, 3, 1_000, CHECKSUM_INTERVAL);
+    assert_eq!(driver.diverged, [(Index(192), vec![NodeId::new(2), NodeId::new(3)], true)]);
 }
 
 /// A peer that was down has missed this node's hashes. Without an answer it would serve its wrong state until the next mark.
 #[test]
 fn a_peer_with_another_hash_is_told_so_once() {
-    let (mut solo, marks) = leader_with_two_marks(3);
-    solo.turn(vec![heard(2, 64, marks[0].hash)]);
-    assert!(sent_marks(&mut solo).is_empty());
-    for expected in [vec![marks[1]], Vec::new()] {
-        solo.turn(vec![heard(2, 128, marks[1].hash + 1)]);
-        assert_eq!(sent_marks(&mut solo).concat(), expected);
+    let (mut driver, checksums) = leader_with_two_marks(3);
+    driver.turn(vec![heard(2, 64, checksums[0].hash)]);
+    assert!(sent_marks(&mut driver).is_empty());
+    for expected in [vec![checksums[1]], Vec::new()] {
+        driver.turn(vec![heard(2, 128, checksums[1].hash + 1)]);
+        assert_eq!(sent_marks(&mut driver).concat(), expected);
     }
 }

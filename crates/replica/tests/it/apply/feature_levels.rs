@@ -8,7 +8,7 @@ use quorate_raft::level::Level;
 use quorate_raft::snapshot::LevelTooNew;
 use quorate_raft::types::{EntryId, NodeId, Term};
 use quorate_replica::apply::{Applied, Applier};
-use quorate_replica::effect::{ApplyBatch, Waiting};
+use quorate_replica::effect::{ApplyBatch, Waiter};
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind};
@@ -74,17 +74,17 @@ fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, A
         .collect();
     let waiting = entries[1..].iter().map(|entry| {
         let index = entry.id.index;
-        Waiting { index, ticket: Ticket(index.0), forwarded: false, trace: None }
+        Waiter { index, ticket: Ticket(index.0), forwarded: false, trace: None }
     });
     let waiting = waiting.collect();
-    let applied = applier.apply(ApplyBatch { entries, waiting });
+    let applied = applier.apply(ApplyBatch { entries, waiters: waiting });
     (applier, applied)
 }
 
 /// Decodes the feature level from the reply to each command. `None` for an answer without a level.
 fn levels(applied: &Applied) -> Vec<Option<u64>> {
     let level = |reply: &Bytes| reply[..].try_into().map(u64::from_le_bytes).ok();
-    applied.answers.iter().map(|answer| answer.outcome.as_ref().ok().and_then(level)).collect()
+    applied.responses.iter().map(|respond| respond.outcome.as_ref().ok().and_then(level)).collect()
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn a_command_sees_the_level_of_its_place_in_the_log_and_no_other() {
     let (applier, applied) = after(level(9, 9), &commands);
     assert_eq!(levels(&applied), [Some(1), None, Some(2), None, Some(2), None, Some(3)]);
     assert_eq!((applier.level(), applied.too_new), (level(2, 3), None), "neither of both falls");
-    let Input::Applied { level: told, .. } = applied.report else { panic!("a report") };
-    assert_eq!(told, level(2, 3));
+    let Input::Applied { level: highest_seen, .. } = applied.report else { panic!("a report") };
+    assert_eq!(highest_seen, level(2, 3));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn what_is_no_level_is_refused_and_changes_nothing() {
         after(level(9, 9), &[raise_to(&[]), raise_to(&[2, 0]), raise_to(&[2, 0, 0, 0, 0])]);
     assert_eq!(applier.level(), Level::FIRST);
     let malformed = |outcome: &Result<Bytes, _>| matches!(outcome, Err(ProposeError::Malformed(_)));
-    assert!(applied.answers.iter().all(|answer| malformed(&answer.outcome)));
+    assert!(applied.responses.iter().all(|respond| malformed(&respond.outcome)));
 }
 
 /// The applier must stop at a feature level that it does not understand, or members could apply a command differently during an upgrade. Known bug T60.

@@ -7,59 +7,59 @@ use quorate_raft::level::Level;
 use quorate_raft::message::Message;
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::apply::Applier;
-use quorate_replica::admin::ClusterRequest;
+use quorate_replica::admin::AdminRequest;
 use quorate_replica::effect::ApplyBatch;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind};
 use quorate_replica::session::SessionLimits;
 
 use crate::apply::applier::{PANIC, TIMER, Tally, envelope};
-use crate::support::single_node::{PEER, Solo, propose, raft};
+use crate::support::single_node::{PEER, SingleNode, propose, raft};
 
 /// Returns the number of calls of the state machine's `wake`.
-fn woken(solo: &Solo) -> usize {
-    solo.applier.state().woken.len()
+fn woken(driver: &SingleNode) -> usize {
+    driver.applier.state().woken.len()
 }
 
 #[test]
 fn the_leader_wakes_the_state_machine_once_and_not_early() {
-    let mut solo = Solo::leader(|_| {});
-    let now_ms = solo.replica.raft().next_entry_ms().expect("a leader gives a time");
+    let mut driver = SingleNode::leader(|_| {});
+    let now_ms = driver.replica.raft().next_entry_ms().expect("a leader gives a time");
     let due_ms = now_ms + 50;
-    solo.turn(vec![propose(1, None, TIMER + due_ms, false)]);
-    solo.apply();
-    assert!((40..=50).contains(&solo.replica.next_deadline_ticks()), "the next turn is due with the timer");
+    driver.turn(vec![propose(1, None, TIMER + due_ms, false)]);
+    driver.apply();
+    assert!((40..=50).contains(&driver.replica.next_deadline_ticks()), "the next turn is due with the timer");
 
     // Each turn takes a millisecond. The test does not run the applier, so the timer becomes due but does not fire.
     for _ in 0..100 {
-        solo.tick(1);
-        assert_eq!(woken(&solo), 0);
+        driver.tick(1);
+        assert_eq!(woken(&driver), 0);
     }
-    let last = solo.replica.raft().last().index;
-    solo.tick(1);
-    assert_eq!(solo.replica.raft().last().index, last, "one wake entry is on its way at a time");
-    assert!((40..=60).contains(&solo.replica.status().timer_late_ms), "{:?}", solo.replica.status());
-    solo.apply();
-    solo.tick(1);
-    solo.apply();
-    assert_eq!((woken(&solo), solo.replica.status().timer_late_ms), (1, 0));
-    assert_eq!(solo.applier.state().woken[0].entry.index, last);
-    assert!(solo.applier.state().woken[0].timestamp_ms >= due_ms);
+    let last = driver.replica.raft().last().index;
+    driver.tick(1);
+    assert_eq!(driver.replica.raft().last().index, last, "one wake entry is on its way at a time");
+    assert!((40..=60).contains(&driver.replica.status().timer_late_ms), "{:?}", driver.replica.status());
+    driver.apply();
+    driver.tick(1);
+    driver.apply();
+    assert_eq!((woken(&driver), driver.replica.status().timer_late_ms), (1, 0));
+    assert_eq!(driver.applier.state().woken[0].entry.index, last);
+    assert!(driver.applier.state().woken[0].timestamp_ms >= due_ms);
 }
 
 #[test]
 fn a_follower_proposes_no_wake_entry() {
-    let mut solo = Solo::follower(|_| {});
+    let mut driver = SingleNode::follower(|_| {});
     let timer = envelope(None, TIMER + 1).encode().expect("a command within its limits");
     let entry =
         Entry { id: EntryId::new(1, 2), timestamp_ms: 5, uptime_ms: 5, payload: Payload::Command(timer) };
-    let prev = solo.replica.raft().last();
+    let prev = driver.replica.raft().last();
     let append = Message::AppendRequest { prev, entries: vec![entry], commit: Index(2) };
-    solo.turn(vec![raft(PEER, 1, append)]);
-    solo.apply();
-    solo.sent.clear();
-    (0..100).for_each(|_| solo.tick(1));
-    assert_eq!((solo.replica.raft().last().index, solo.forwarded().len()), (Index(2), 0));
+    driver.turn(vec![raft(PEER, 1, append)]);
+    driver.apply();
+    driver.sent.clear();
+    (0..100).for_each(|_| driver.tick(1));
+    assert_eq!((driver.replica.raft().last().index, driver.forwarded().len()), (Index(2), 0));
 }
 
 /// A timer fires once, and not before its time, even if the log holds several wake entries for it. An old and a new leader may each propose one.
@@ -79,7 +79,7 @@ fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
         command(3, 10, &wake),
         command(4, 11, &wake),
     ];
-    applier.apply(ApplyBatch { entries, waiting: Vec::new() });
+    applier.apply(ApplyBatch { entries, waiters: Vec::new() });
     let woken: Vec<Index> = applier.state().woken.iter().map(|context| context.entry.index).collect();
     assert_eq!(woken, [Index(3)]);
 }
@@ -88,80 +88,80 @@ fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
 /// is elected again, now with a shorter log. The timer must still fire, even though no client proposes further commands.
 #[test]
 fn a_leader_that_returns_replaces_its_lost_wake_entry() {
-    let mut solo = Solo::leader_of(3, |_| {});
-    let due_ms = solo.replica.raft().next_entry_ms().expect("a leader gives a time");
-    solo.turn(vec![propose(1, None, TIMER + due_ms, false)]);
-    solo.acknowledge_all(3);
-    solo.apply();
-    let held = solo.replica.raft().last();
+    let mut driver = SingleNode::leader_of(3, |_| {});
+    let due_ms = driver.replica.raft().next_entry_ms().expect("a leader gives a time");
+    driver.turn(vec![propose(1, None, TIMER + due_ms, false)]);
+    driver.acknowledge_all(3);
+    driver.apply();
+    let held = driver.replica.raft().last();
     let impatient = |ticket| Input::Propose {
         ticket: Ticket(ticket),
         command: envelope(None, 1),
         explain: false,
-        patience_ticks: Some(1),
+        timeout_ticks: Some(1),
     };
-    solo.turn((2..10).map(impatient).collect());
-    solo.tick(2);
-    assert_eq!(solo.replica.raft().last().index.0, held.index.0 + 9, "eight commands and the wake entry");
+    driver.turn((2..10).map(impatient).collect());
+    driver.tick(2);
+    assert_eq!(driver.replica.raft().last().index.0, held.index.0 + 9, "eight commands and the wake entry");
 
     let (id, times_ms) = (EntryId::new(2, held.index.0 + 1), due_ms + 100);
     let entry = Entry { id, timestamp_ms: times_ms, uptime_ms: times_ms, payload: Payload::Noop };
     let append = Message::AppendRequest { prev: held, entries: vec![entry], commit: held.index };
-    solo.turn(vec![raft(PEER, 2, append)]);
-    assert_eq!(solo.replica.raft().last().index.0, held.index.0 + 1);
-    solo.turn(vec![Input::Campaign]);
-    solo.turn(vec![raft(PEER, 3, Message::VoteResponse { granted: true, wall_ms: 0 })]);
-    let matched = solo.replica.raft().last().index;
-    solo.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
-    solo.apply();
-    assert_eq!(woken(&solo), 0);
-    (0..5).for_each(|_| solo.tick(1));
-    let matched = solo.replica.raft().last().index;
-    solo.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
-    solo.apply();
-    assert_eq!(woken(&solo), 1);
+    driver.turn(vec![raft(PEER, 2, append)]);
+    assert_eq!(driver.replica.raft().last().index.0, held.index.0 + 1);
+    driver.turn(vec![Input::Campaign]);
+    driver.turn(vec![raft(PEER, 3, Message::VoteResponse { granted: true, wall_ms: 0 })]);
+    let matched = driver.replica.raft().last().index;
+    driver.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
+    driver.apply();
+    assert_eq!(woken(&driver), 0);
+    (0..5).for_each(|_| driver.tick(1));
+    let matched = driver.replica.raft().last().index;
+    driver.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
+    driver.apply();
+    assert_eq!(woken(&driver), 1);
 }
 
 #[test]
 #[should_panic(expected = "`wake` panicked at entry 1:")]
 fn a_panic_in_wake_names_its_entry() {
-    let mut solo = Solo::leader(|_| {});
-    solo.turn(vec![propose(1, None, TIMER + PANIC, false)]);
+    let mut driver = SingleNode::leader(|_| {});
+    driver.turn(vec![propose(1, None, TIMER + PANIC, false)]);
     for _ in 0..1_000 {
-        solo.apply();
-        solo.tick(1);
+        driver.apply();
+        driver.tick(1);
     }
 }
 
 /// A snapshot can hold a timer that is already due. The leader must learn of that timer without a further entry.
 #[test]
 fn the_report_after_a_restore_names_a_timer_that_is_due() {
-    let mut solo = Solo::leader(|_| {});
-    solo.turn(vec![propose(1, None, TIMER, false)]);
-    solo.apply();
-    assert!(matches!(solo.applier.restored(), Input::Applied { wake_at_ms: Some(0), .. }));
+    let mut driver = SingleNode::leader(|_| {});
+    driver.turn(vec![propose(1, None, TIMER, false)]);
+    driver.apply();
+    assert!(matches!(driver.applier.restored(), Input::Applied { wake_at_ms: Some(0), .. }));
 }
 
 /// During a leadership transfer, the leader refuses the proposals that fire the state machine's timer. The pause between their retries must not grow,
 /// so that the timer fires soon after the transfer fails.
 #[test]
 fn a_timer_fires_soon_after_a_failed_transfer() {
-    let mut solo = Solo::leader_of(3, |config| config.retry_pause_ticks = 1);
-    let step = |solo: &mut Solo| {
-        solo.tick(1);
-        solo.acknowledge_all(3);
-        solo.apply();
+    let mut driver = SingleNode::leader_of(3, |config| config.retry_delay_ticks = 1);
+    let step = |driver: &mut SingleNode| {
+        driver.tick(1);
+        driver.acknowledge_all(3);
+        driver.apply();
     };
-    (0..1_000).for_each(|_| step(&mut solo));
-    let due_ms = solo.replica.raft().next_entry_ms().expect("a leader gives a time") + 10;
-    solo.turn(vec![propose(1, None, TIMER + due_ms, false)]);
-    step(&mut solo);
-    let request = ClusterRequest::Transfer { to: Some(PEER) };
-    solo.turn(vec![Input::Cluster { ticket: Ticket(2), request }]);
-    while solo.cluster_answers.is_empty() {
-        assert_eq!(woken(&solo), 0);
-        step(&mut solo);
+    (0..1_000).for_each(|_| step(&mut driver));
+    let due_ms = driver.replica.raft().next_entry_ms().expect("a leader gives a time") + 10;
+    driver.turn(vec![propose(1, None, TIMER + due_ms, false)]);
+    step(&mut driver);
+    let request = AdminRequest::Transfer { to: Some(PEER) };
+    driver.turn(vec![Input::Admin { ticket: Ticket(2), request }]);
+    while driver.admin_responses.is_empty() {
+        assert_eq!(woken(&driver), 0);
+        step(&mut driver);
     }
-    (0..5).for_each(|_| step(&mut solo));
-    assert_eq!(woken(&solo), 1);
+    (0..5).for_each(|_| step(&mut driver));
+    assert_eq!(woken(&driver), 1);
 }

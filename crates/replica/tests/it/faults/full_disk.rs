@@ -8,14 +8,14 @@ use quorate_raft::ready::{Fact, Write};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::effect::{Answered, Effect};
+use quorate_replica::effect::{ProposalResponse, Effect};
 use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::replica::Replica;
 
 use crate::snapshots::{chunk, stored};
-use crate::support::single_node::{ME, PEER, answer, key, propose, raft};
+use crate::support::single_node::{ME, PEER, respond, key, propose, raft};
 
 /// A voter in a cluster of three. It has no real disk: the test decides whether each log write succeeds or finds the disk full.
 struct Node {
@@ -52,7 +52,7 @@ fn writes(effects: &[Effect]) -> impl Iterator<Item = &Write> {
 
 fn refusals(effects: &[Effect]) -> Vec<(Ticket, ProposeError)> {
     let refusal = |effect: &Effect| match effect {
-        Effect::Answer { ticket, answered: Answered { outcome: Err(error), .. } } => {
+        Effect::Respond { ticket, response: ProposalResponse { outcome: Err(error), .. } } => {
             Some((*ticket, error.clone()))
         }
         _ => None,
@@ -76,7 +76,7 @@ fn a_node_whose_disk_is_full_refuses_at_once_and_goes_on_when_there_is_room() {
     let effects = node.turn(vec![propose(1, key(), 1, false)]);
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
     assert_eq!(ProposeError::DiskFull.applied(), WasApplied::No);
-    assert_eq!(node.replica.status().metrics.refused_disk_full, 1);
+    assert_eq!(node.replica.status().metrics.rejected_disk_full, 1);
 
     let effects = node.turn(vec![Input::Tick { elapsed: 100 }]);
     let trial = writes(&effects).next().expect("after a heartbeat interval the disk is tried again");
@@ -132,8 +132,8 @@ fn a_read_that_must_see_what_a_full_disk_did_not_take_is_refused_at_once() {
             Effect::Send { to: PEER, message: PeerMessage::ForwardRead { ticket } } => Some(*ticket),
             _ => None,
         });
-        let index = ForwardAnswer::ReadIndex { index: Index(index), time_ms: 5 };
-        node.turn(vec![answer(PEER, question.expect("the leader is asked"), index)])
+        let index = ForwardResponse::ReadIndex { index: Index(index), time_ms: 5 };
+        node.turn(vec![respond(PEER, question.expect("the leader is asked"), index)])
     };
     let effects = read(&mut node, 1, 2);
     assert_eq!(refused_reads(&effects), [(Ticket(1), ReadError::DiskFull)]);
@@ -151,7 +151,7 @@ fn a_read_that_must_see_what_a_full_disk_did_not_take_is_refused_at_once() {
 
 fn refused_reads(effects: &[Effect]) -> Vec<(Ticket, ReadError)> {
     let refusal = |effect: &Effect| match effect {
-        Effect::RefuseRead { ticket, error } => Some((*ticket, error.clone())),
+        Effect::RejectRead { ticket, error } => Some((*ticket, error.clone())),
         _ => None,
     };
     effects.iter().filter_map(refusal).collect()

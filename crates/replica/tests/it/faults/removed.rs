@@ -5,9 +5,9 @@ use quorate_raft::entry::Membership;
 use quorate_raft::raft::Raft;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::NodeId;
-use quorate_replica::admin::{ClusterError, ClusterRequest};
+use quorate_replica::admin::{ClusterError, AdminRequest};
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::effect::{Answered, Effect};
+use quorate_replica::effect::{ProposalResponse, Effect};
 use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
@@ -18,15 +18,15 @@ use crate::support::single_node::{ME, key, propose};
 fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
     replica.begin_turn(Now { monotonic_us: 1_000, wall_ms: 1 });
     inputs.into_iter().for_each(|input| replica.step(input));
-    let told = |effect: Effect| match effect {
-        Effect::Answer { ticket, answered: Answered { outcome: Err(error), .. } } => {
+    let highest_seen = |effect: Effect| match effect {
+        Effect::Respond { ticket, response: ProposalResponse { outcome: Err(error), .. } } => {
             Some(format!("{} {error:?}", ticket.0))
         }
-        Effect::RefuseRead { ticket, error } => Some(format!("{} {error:?}", ticket.0)),
-        Effect::AnswerCluster { ticket, result } => Some(format!("{} {result:?}", ticket.0)),
+        Effect::RejectRead { ticket, error } => Some(format!("{} {error:?}", ticket.0)),
+        Effect::RespondAdmin { ticket, result } => Some(format!("{} {result:?}", ticket.0)),
         _ => None,
     };
-    replica.drain().into_iter().filter_map(told).collect()
+    replica.drain().into_iter().filter_map(highest_seen).collect()
 }
 
 /// When a node learns that it was removed, it refuses waiting callers and later ones at once. If the removal was never committed and is taken back,
@@ -37,11 +37,11 @@ fn a_removed_node_refuses_its_callers_at_once() {
     let raft = Raft::new(Config::new(ME), stored);
     let mut replica = Replica::new(ReplicaConfig::new(77, 1), raft);
     let ask = |first: u64| {
-        let request = ClusterRequest::Transfer { to: None };
+        let request = AdminRequest::Transfer { to: None };
         vec![
             propose(first, key(), 1, false),
             Input::Read { ticket: Ticket(first + 1) },
-            Input::Cluster { ticket: Ticket(first + 2), request },
+            Input::Admin { ticket: Ticket(first + 2), request },
         ]
     };
     let refused = |first: u64| {
@@ -49,13 +49,13 @@ fn a_removed_node_refuses_its_callers_at_once() {
         (first..).zip(errors).map(|(ticket, error)| format!("{ticket} {error}")).collect::<Vec<_>>()
     };
     assert!(turn(&mut replica, ask(1)).is_empty(), "a member waits for a leader");
-    let mut told = turn(&mut replica, vec![Input::Refused(true)]);
-    told.sort();
-    assert_eq!(told, refused(1));
-    let mut told = turn(&mut replica, ask(4));
-    told.sort();
-    assert_eq!(told, refused(4));
-    assert!(turn(&mut replica, vec![Input::Refused(false)]).is_empty());
+    let mut highest_seen = turn(&mut replica, vec![Input::RejectedAsNonMember(true)]);
+    highest_seen.sort();
+    assert_eq!(highest_seen, refused(1));
+    let mut highest_seen = turn(&mut replica, ask(4));
+    highest_seen.sort();
+    assert_eq!(highest_seen, refused(4));
+    assert!(turn(&mut replica, vec![Input::RejectedAsNonMember(false)]).is_empty());
     assert!(turn(&mut replica, ask(7)).is_empty(), "it is a member after all");
     assert_eq!(ProposeError::Removed.applied(), WasApplied::No);
     assert_eq!(ClusterError::Removed.applied(), WasApplied::No);

@@ -5,34 +5,34 @@ use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
 
-use crate::support::single_node::{PEER, Solo, raft};
+use crate::support::single_node::{PEER, SingleNode, raft};
 
 /// The node raises its start number only after it has durably marked itself as behind. Otherwise, after a crash between the two steps, the peers
 /// would treat the older copy of the data directory as up to date.
 #[test]
 fn an_older_copy_takes_a_higher_number_once_it_is_durably_behind() {
-    let mut solo = Solo::new(3, |_| {});
-    solo.turn(vec![Input::OlderStart { peer: PEER, known: 6 }]);
-    assert!(solo.replica.raft().is_behind() && solo.starts.is_empty());
-    solo.turn(vec![Input::OlderStart { peer: PEER, known: 6 }]);
-    assert_eq!(solo.starts, [Some(6)]);
+    let mut driver = SingleNode::new(3, |_| {});
+    driver.turn(vec![Input::StaleStart { peer: PEER, known: 6 }]);
+    assert!(driver.replica.raft().is_behind() && driver.starts.is_empty());
+    driver.turn(vec![Input::StaleStart { peer: PEER, known: 6 }]);
+    assert_eq!(driver.starts, [Some(6)]);
 }
 
 #[test]
 fn a_process_stops_when_a_peer_that_accepted_it_knows_a_newer_one() {
-    let mut solo = Solo::new(3, |_| {});
-    let refused = || vec![Input::OlderStart { peer: PEER, known: 6 }];
-    solo.turn(vec![Input::Linked { peer: PEER, start: 5 }, Input::Linked { peer: NodeId::new(3), start: 5 }]);
-    solo.turn(refused());
-    solo.turn(refused());
-    assert_eq!(solo.starts, [None]);
+    let mut driver = SingleNode::new(3, |_| {});
+    let refused = || vec![Input::StaleStart { peer: PEER, known: 6 }];
+    driver.turn(vec![Input::Connected { peer: PEER, start: 5 }, Input::Connected { peer: NodeId::new(3), start: 5 }]);
+    driver.turn(refused());
+    driver.turn(refused());
+    assert_eq!(driver.starts, [None]);
 }
 
 #[test]
 fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
-    let mut solo = Solo::new(3, |_| {});
-    solo.turn(vec![Input::Linked { peer: PEER, start: 7 }, Input::OlderStart { peer: PEER, known: 6 }]);
-    assert!(!solo.replica.raft().is_behind() && solo.starts.is_empty());
+    let mut driver = SingleNode::new(3, |_| {});
+    driver.turn(vec![Input::Connected { peer: PEER, start: 7 }, Input::StaleStart { peer: PEER, known: 6 }]);
+    assert!(!driver.replica.raft().is_behind() && driver.starts.is_empty());
 }
 
 /// A node runs on an older copy of its data directory, so its start number is too low and a peer refuses its connection. The node marks itself as
@@ -41,22 +41,22 @@ fn a_refusal_that_was_overtaken_by_a_connection_changes_nothing() {
 /// Now the node must raise its start number. If the node only marked itself as behind again, this cycle could repeat forever.
 #[test]
 fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
-    let mut solo = Solo::follower(|_| {});
+    let mut driver = SingleNode::follower(|_| {});
     let third = NodeId::new(3);
-    solo.turn(vec![Input::OlderStart { peer: third, known: 6 }]);
-    assert!(solo.replica.raft().is_behind());
+    driver.turn(vec![Input::StaleStart { peer: third, known: 6 }]);
+    assert!(driver.replica.raft().is_behind());
 
     for round in 2..50 {
-        solo.tick(100);
-        let loss = solo.sent.drain(..).rev().find_map(|(_, message)| match message {
+        driver.tick(100);
+        let loss = driver.sent.drain(..).rev().find_map(|(_, message)| match message {
             PeerMessage::Raft(sent) => match sent.message {
                 Message::HeartbeatResponse { loss, .. } if loss != 0 => Some(loss),
                 _ => None,
             },
             _ => None,
         });
-        let through = solo.replica.raft().last();
-        solo.turn(vec![raft(
+        let through = driver.replica.raft().last();
+        driver.turn(vec![raft(
             PEER,
             1,
             Message::Heartbeat {
@@ -69,9 +69,9 @@ fn a_node_that_has_caught_up_between_two_refusals_takes_a_higher_number() {
             },
         )]);
     }
-    assert!(!solo.replica.raft().is_behind() && solo.starts.is_empty());
+    assert!(!driver.replica.raft().is_behind() && driver.starts.is_empty());
 
-    solo.turn(vec![Input::OlderStart { peer: third, known: 6 }]);
-    assert_eq!(solo.starts, [Some(6)]);
-    assert!(!solo.replica.raft().is_behind());
+    driver.turn(vec![Input::StaleStart { peer: third, known: 6 }]);
+    assert_eq!(driver.starts, [Some(6)]);
+    assert!(!driver.replica.raft().is_behind());
 }

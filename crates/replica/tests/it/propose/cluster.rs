@@ -3,7 +3,7 @@
 
 use quorate_raft::types::NodeId;
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
 
@@ -149,9 +149,9 @@ fn open_session(session: u128) -> Input {
     Input::Received { from: NodeId::new(1), message: PeerMessage::Forward { proposals } }
 }
 
-/// Whether `message` is a `ForwardReply` with an answer that matches `is_wanted`.
-fn answers(message: &PeerMessage, is_wanted: fn(&ForwardAnswer) -> bool) -> bool {
-    matches!(message, PeerMessage::ForwardReply { answers } if answers.iter().any(|(_, answer)| is_wanted(answer)))
+/// Whether `message` is a `ForwardResponses` with an answer that matches `is_wanted`.
+fn responses(message: &PeerMessage, is_wanted: fn(&ForwardResponse) -> bool) -> bool {
+    matches!(message, PeerMessage::ForwardResponses { responses } if responses.iter().any(|(_, respond)| is_wanted(respond)))
 }
 
 /// A follower forwards a proposal or a read to the leader. If the request or its answer is lost, the follower sends the request again. Known bug R32.
@@ -160,8 +160,8 @@ fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
     for lose in [
         (|message| matches!(message, PeerMessage::Forward { .. })) as fn(&PeerMessage) -> bool,
         |message| matches!(message, PeerMessage::ForwardRead { .. }),
-        |message| answers(message, |answer| matches!(answer, ForwardAnswer::Answered(_))),
-        |message| answers(message, |answer| matches!(answer, ForwardAnswer::ReadIndex { .. })),
+        |message| responses(message, |respond| matches!(respond, ForwardResponse::Proposal(_))),
+        |message| responses(message, |respond| matches!(respond, ForwardResponse::ReadIndex { .. })),
     ] {
         let mut cluster = Cluster::new(4, Faults::none());
         cluster.run(500, 0);
@@ -173,13 +173,13 @@ fn a_lost_forward_or_answer_is_made_good_by_sending_again() {
         cluster.clients.propose(&mut cluster.nodes[follower], false);
         cluster.clients.read(&mut cluster.nodes[follower]);
         cluster.run(100, 0);
-        let answered = |cluster: &Cluster| {
+        let response = |cluster: &Cluster| {
             cluster.clients.counted("proposals answered") + cluster.clients.counted("reads served")
         };
-        assert_eq!(answered(&cluster), 2, "one of both was lost");
+        assert_eq!(response(&cluster), 2, "one of both was lost");
         cluster.faults.lose = |_| false;
         cluster.run(200, 0);
-        assert_eq!(answered(&cluster), 3, "both are answered long before their time is over");
+        assert_eq!(response(&cluster), 3, "both are answered long before their time is over");
         cluster.settle();
     }
 }

@@ -5,21 +5,21 @@ use quorate_replica::input::{Input, Ticket};
 use quorate_replica::wire::PeerMessage;
 use quorate_replica::request::RequestId;
 
-use crate::support::single_node::{PEER, Solo, heartbeat, propose, raft};
+use crate::support::single_node::{PEER, SingleNode, heartbeat, propose, raft};
 
 const OTHER: NodeId = NodeId::new(3);
 
 /// Forwards a proposal and a read to `PEER`, runs one turn for each input, and checks where both are sent again.
 fn check(inputs: Vec<Input>, resent_to: Option<NodeId>) {
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![
         propose(1, Some(RequestId::Key("key".into())), 1, false),
         Input::Read { ticket: Ticket(2) },
     ]);
-    solo.sent.clear();
-    inputs.into_iter().for_each(|input| solo.turn(vec![input]));
+    driver.sent.clear();
+    inputs.into_iter().for_each(|input| driver.turn(vec![input]));
     let receivers = |is_wanted: fn(&PeerMessage) -> bool| -> Vec<NodeId> {
-        solo.sent.iter().filter(|(_, message)| is_wanted(message)).map(|(to, _)| *to).collect()
+        driver.sent.iter().filter(|(_, message)| is_wanted(message)).map(|(to, _)| *to).collect()
     };
     let expected = Vec::from_iter(resent_to);
     assert_eq!(receivers(|message| matches!(message, PeerMessage::Forward { .. })), expected);
@@ -33,7 +33,7 @@ fn requests_go_to_the_successor_of_a_dead_leader_at_once() {
 
 #[test]
 fn requests_are_repeated_when_a_connection_with_the_leader_is_replaced() {
-    let linked = |peer| Input::Linked { peer, start: 1 };
+    let linked = |peer| Input::Connected { peer, start: 1 };
     check(vec![linked(PEER)], Some(PEER));
     check(vec![Input::PeerConnected { peer: PEER }], Some(PEER));
     check(vec![Input::ConnectionRefused { peer: PEER }, linked(PEER)], Some(PEER));

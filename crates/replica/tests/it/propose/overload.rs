@@ -6,13 +6,13 @@ use quorate_raft::raft::Raft;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::NodeId;
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::effect::{Answered, Effect};
+use quorate_replica::effect::{ProposalResponse, Effect};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Now};
-use quorate_replica::wire::ForwardAnswer;
+use quorate_replica::wire::ForwardResponse;
 use quorate_replica::replica::Replica;
 
-use crate::support::single_node::{ME, PEER, Solo, answer, heartbeat, key, propose, raft};
+use crate::support::single_node::{ME, PEER, SingleNode, respond, heartbeat, key, propose, raft};
 
 /// An overloaded leader refuses a local proposal in the same turn, and does not keep the proposal as pending.
 #[test]
@@ -32,7 +32,7 @@ fn a_leader_without_room_refuses_its_own_callers_at_once() {
     turn(vec![Input::Persisted(vote.expect("the own vote is written"))]);
     let (effects, pending_len) = turn((1..=20).map(|n| propose(n, key(), 1, false)).collect());
     let refused = effects.iter().filter_map(|effect| match effect {
-        Effect::Answer { answered: Answered { outcome: Err(error), .. }, .. } => Some(error.clone()),
+        Effect::Respond { response: ProposalResponse { outcome: Err(error), .. }, .. } => Some(error.clone()),
         _ => None,
     });
     let refused: Vec<ProposeError> = refused.collect();
@@ -47,36 +47,36 @@ fn a_leader_without_room_refuses_its_own_callers_at_once() {
 /// After the leader has answered `Overloaded`, a follower refuses new proposals at once for a short time, instead of filling its queue with them.
 #[test]
 fn a_leader_without_room_is_passed_on_to_callers_at_once() {
-    let mut solo = Solo::follower(|config| config.retry_pause_ticks = 20);
-    solo.turn(vec![propose(1, key(), 5, false)]);
-    let sent = solo.forwarded();
-    solo.turn(vec![answer(PEER, sent[0].1, ForwardAnswer::Overloaded), propose(2, None, 6, false)]);
-    assert_eq!(solo.outcomes(), [(2, Err(ProposeError::Overloaded))]);
-    solo.tick(20);
-    solo.turn(vec![propose(3, key(), 7, false)]);
-    assert_eq!(solo.outcomes(), [], "it may have room by now");
+    let mut driver = SingleNode::follower(|config| config.retry_delay_ticks = 20);
+    driver.turn(vec![propose(1, key(), 5, false)]);
+    let sent = driver.forwarded();
+    driver.turn(vec![respond(PEER, sent[0].1, ForwardResponse::Overloaded), propose(2, None, 6, false)]);
+    assert_eq!(driver.outcomes(), [(2, Err(ProposeError::Overloaded))]);
+    driver.tick(20);
+    driver.turn(vec![propose(3, key(), 7, false)]);
+    assert_eq!(driver.outcomes(), [], "it may have room by now");
 }
 
 /// After a proposal has been sent to the leader, it may be in the log. So the follower never reports it as not accepted, even if the leader answers
 /// `Overloaded`. The follower retries with growing pauses, so that the retries do not keep the leader overloaded.
 #[test]
 fn what_was_refused_for_want_of_room_is_sent_again_ever_more_rarely() {
-    let mut solo = Solo::follower(|config| config.retry_pause_ticks = 10);
-    solo.turn(vec![propose(1, key(), 5, false)]);
-    let ticket = solo.forwarded()[0].1;
+    let mut driver = SingleNode::follower(|config| config.retry_delay_ticks = 10);
+    driver.turn(vec![propose(1, key(), 5, false)]);
+    let ticket = driver.forwarded()[0].1;
     for least in [10, 20, 40, 80] {
-        solo.turn(vec![answer(PEER, ticket, ForwardAnswer::Overloaded)]);
-        solo.tick(least - 1);
-        assert_eq!(solo.forwarded(), [], "not before {least} ticks");
-        solo.tick(least + 1);
-        assert_eq!(solo.forwarded().len(), 1, "twice as many at most");
+        driver.turn(vec![respond(PEER, ticket, ForwardResponse::Overloaded)]);
+        driver.tick(least - 1);
+        assert_eq!(driver.forwarded(), [], "not before {least} ticks");
+        driver.tick(least + 1);
+        assert_eq!(driver.forwarded().len(), 1, "twice as many at most");
     }
-    assert_eq!(solo.outcomes(), []);
+    assert_eq!(driver.outcomes(), []);
     // When the follower learns of a new leader, it forwards the refused proposal again at once, without the usual pause.
-    solo.turn(vec![answer(PEER, ticket, ForwardAnswer::Overloaded)]);
+    driver.turn(vec![respond(PEER, ticket, ForwardResponse::Overloaded)]);
     let heartbeat = heartbeat(0, 1);
-    solo.turn(vec![raft(NodeId::new(3), 2, heartbeat)]);
-    assert_eq!(solo.forwarded().len(), 1);
-    solo.turn(vec![propose(2, key(), 6, false)]);
-    assert_eq!((solo.forwarded().len(), solo.outcomes()), (1, vec![]), "nor to refuse anybody");
+    driver.turn(vec![raft(NodeId::new(3), 2, heartbeat)]);
+    assert_eq!(driver.forwarded().len(), 1);
+    driver.turn(vec![propose(2, key(), 6, false)]);
+    assert_eq!((driver.forwarded().len(), driver.outcomes()), (1, vec![]), "nor to refuse anybody");
 }

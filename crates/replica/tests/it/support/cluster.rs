@@ -14,8 +14,8 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::NodeId;
 use quorate_replica::apply::Applier;
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::apply::Difference;
-use quorate_replica::effect::{ApplyBatch, Effect, Outcome};
+use quorate_replica::apply::Divergence;
+use quorate_replica::effect::{ApplyBatch, Effect, ProposeResult};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::wire;
@@ -25,7 +25,7 @@ use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
-use crate::support::rng::Chance;
+use crate::support::rng::Rng;
 
 /// A test state machine that appends each command to a list and replies with the command's position. Each command is a unique number, so the state
 /// machine can detect a command that is applied twice, and panics then.
@@ -117,9 +117,9 @@ enum Work {
 pub(crate) struct Clients {
     next_ticket: u64,
     next_command: u64,
-    open: BTreeMap<Ticket, Asked>,
+    open: BTreeMap<Ticket, Call>,
     /// The highest position in the list of applied commands (`Ledger`) that any caller has seen in an answer.
-    told: u64,
+    highest_seen: u64,
     /// For each answered command: its reply, which is its position in the list of applied commands (`Ledger`).
     places: BTreeMap<u64, u64>,
     /// Commands that must never be applied, because their callers were told that they were not accepted.
@@ -130,15 +130,15 @@ pub(crate) struct Clients {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct Call {
     node: NodeId,
     /// The highest position in the list of applied commands (`Ledger`) that any caller had seen when this call began.
     floor: u64,
-    what: Ask,
+    what: CallKind,
 }
 
 #[derive(Copy, Clone, Debug)]
-enum Ask {
+enum CallKind {
     Add { command: u64, keyed: bool },
     Read,
 }
@@ -146,7 +146,7 @@ enum Ask {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) clients: Clients,
-    pub(crate) chance: Chance,
+    pub(crate) rng: Rng,
     pub(crate) faults: Faults,
     pub(crate) now_ms: u64,
     /// Messages that were sent and have not arrived: time, number, sender, receiver, frame.
@@ -163,7 +163,7 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: Vec::new(),
             clients: Clients::default(),
-            chance: Chance(seed),
+            rng: Rng(seed),
             faults,
             now_ms: 0,
             network: BTreeMap::new(),
@@ -181,17 +181,17 @@ impl Cluster {
 
     /// Starts a node from its disk.
     fn start(&mut self, id: NodeId, hard_state: HardState, log: Vec<Entry>) -> Node {
-        let seed = self.chance.below(u64::MAX);
+        let seed = self.rng.below(u64::MAX);
         let mut config = Config::new(id);
         config.seed = seed;
         config.election_timeout_ticks = 100;
         config.heartbeat_ticks = 20;
-        let session = u128::from(self.chance.below(u64::MAX)) << 64 | u128::from(self.chance.below(u64::MAX));
+        let session = u128::from(self.rng.below(u64::MAX)) << 64 | u128::from(self.rng.below(u64::MAX));
         let mut replica = ReplicaConfig::new(session, seed);
         replica.proposal_timeout_ticks = self.faults.proposal_timeout_ticks;
         replica.read_timeout_ticks = self.faults.proposal_timeout_ticks;
         replica.forward_retry_ticks = 150;
-        replica.retry_pause_ticks = 10;
+        replica.retry_delay_ticks = 10;
         if self.faults.small {
             config.max_uncommitted_bytes = 1_000;
             config.max_append_bytes = 300;
@@ -277,13 +277,13 @@ impl Cluster {
         if self.cut.is_some_and(|(_, until)| until <= self.now_ms) {
             self.cut = None;
         }
-        if self.cut.is_none() && self.chance.below(1_000) < self.faults.cut_permille {
-            let node = NodeId::new(1 + self.chance.below(3));
-            self.cut = Some((node, self.now_ms + self.chance.below(400)));
+        if self.cut.is_none() && self.rng.below(1_000) < self.faults.cut_permille {
+            let node = NodeId::new(1 + self.rng.below(3));
+            self.cut = Some((node, self.now_ms + self.rng.below(400)));
         }
-        if self.chance.below(1_000) < self.faults.crash_permille {
-            let at = usize::try_from(self.chance.below(3)).unwrap();
-            let down_ms = self.chance.below(300);
+        if self.rng.below(1_000) < self.faults.crash_permille {
+            let at = usize::try_from(self.rng.below(3)).unwrap();
+            let down_ms = self.rng.below(300);
             self.crash(at, down_ms);
         }
         for at in 0..self.nodes.len() {
@@ -308,33 +308,33 @@ impl Cluster {
     }
 
     fn ask_things(&mut self, load_percent: u64) {
-        let at = usize::try_from(self.chance.below(3)).unwrap();
+        let at = usize::try_from(self.rng.below(3)).unwrap();
         if self.nodes[at].down_until.is_some() {
             return;
         }
-        if self.chance.percent(load_percent) {
-            let keyed = self.chance.percent(30);
+        if self.rng.percent(load_percent) {
+            let keyed = self.rng.percent(30);
             self.clients.propose(&mut self.nodes[at], keyed);
         }
-        if self.chance.percent(load_percent / 2) {
+        if self.rng.percent(load_percent / 2) {
             self.clients.read(&mut self.nodes[at]);
         }
-        if self.chance.percent(load_percent) {
+        if self.rng.percent(load_percent) {
             self.clients.propose_again(&mut self.nodes[at]);
         }
     }
 
     fn send(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) {
         let (kind, body) = wire::encode(message);
-        let copies = if (self.faults.lose)(message) || self.chance.percent(self.faults.loss_percent) {
+        let copies = if (self.faults.lose)(message) || self.rng.percent(self.faults.loss_percent) {
             0
         } else {
-            1 + u64::from(self.chance.percent(self.faults.repeat_percent))
+            1 + u64::from(self.rng.percent(self.faults.repeat_percent))
         };
         for copy in 0..copies {
             // A repeated message may arrive very late, even after a restart or a change of the leadership.
             let late = if copy == 0 { 1 } else { 100 };
-            let at = self.now_ms + 1 + self.chance.below(self.faults.max_delay_ms * late);
+            let at = self.now_ms + 1 + self.rng.below(self.faults.max_delay_ms * late);
             self.sent += 1;
             self.network.insert((at, self.sent), (from, to, kind, body.clone()));
         }
@@ -409,9 +409,9 @@ impl Cluster {
             match node.applies.pop_front().unwrap().1 {
                 Work::Apply(batch) => {
                     let applied = node.applier.apply(batch);
-                    for answer in applied.answers {
-                        let ticket = answer.ticket;
-                        self.clients.on_answer(ticket, answer.finish(now_ms * 1_000).outcome);
+                    for respond in applied.responses {
+                        let ticket = respond.ticket;
+                        self.clients.on_answer(ticket, respond.finish(now_ms * 1_000).outcome);
                     }
                     node.inputs.push(applied.report);
                 }
@@ -429,11 +429,11 @@ impl Cluster {
                 self.send(from, to, &message);
             }
             Effect::Persist(write) => {
-                let done = now_ms + 1 + self.chance.below(self.faults.max_disk_ms);
+                let done = now_ms + 1 + self.rng.below(self.faults.max_disk_ms);
                 node.writes.push_back((done, write));
             }
             Effect::Apply(batch) => {
-                let done = now_ms + self.chance.below(self.faults.max_apply_ms + 1);
+                let done = now_ms + self.rng.below(self.faults.max_apply_ms + 1);
                 node.applies.push_back((done, Work::Apply(batch)));
             }
             Effect::Read { ticket, .. } => node.applies.push_back((now_ms, Work::Read(ticket))),
@@ -450,9 +450,9 @@ impl Cluster {
                 self.clients.count("entries read back");
                 node.inputs.push(Input::Fetched { purpose, entries });
             }
-            Effect::Answer { ticket, answered } => self.clients.on_answer(ticket, answered.outcome),
-            Effect::RefuseRead { ticket, .. } => self.clients.on_read_refused(ticket),
-            Effect::Diverged(Difference { index, from, outvoted }) => {
+            Effect::Respond { ticket, response } => self.clients.on_answer(ticket, response.outcome),
+            Effect::RejectRead { ticket, .. } => self.clients.on_read_refused(ticket),
+            Effect::Diverged(Divergence { index, from, outvoted }) => {
                 panic!("all state machines do the same: {index} {from:?} {outvoted}")
             }
             Effect::TakeSnapshot { .. }
@@ -461,8 +461,8 @@ impl Cluster {
             | Effect::ReadChunk { .. }
             | Effect::StoreChunk { .. }
             | Effect::DiscardSnapshot => unreachable!("so few bytes make no snapshot due"),
-            Effect::AnswerCluster { .. }
-            | Effect::StartAbove { .. }
+            Effect::RespondAdmin { .. }
+            | Effect::RaiseStartNumber { .. }
             | Effect::Superseded { .. }
             | Effect::Traced(_)
             | Effect::Fact(_) => {}
@@ -479,10 +479,10 @@ impl Clients {
         self.counts.get(what).copied().unwrap_or(0)
     }
 
-    fn ask(&mut self, node: &mut Node, what: Ask) -> Ticket {
+    fn ask(&mut self, node: &mut Node, what: CallKind) -> Ticket {
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
-        self.open.insert(ticket, Asked { node: node.id, floor: self.told, what });
+        self.open.insert(ticket, Call { node: node.id, floor: self.highest_seen, what });
         ticket
     }
 
@@ -499,7 +499,7 @@ impl Clients {
     }
 
     fn propose_command(&mut self, node: &mut Node, number: u64, keyed: bool) {
-        let ticket = self.ask(node, Ask::Add { command: number, keyed });
+        let ticket = self.ask(node, CallKind::Add { command: number, keyed });
         let key = || RequestId::Key(Bytes::copy_from_slice(&number.to_le_bytes()));
         let command = CommandEnvelope {
             request_id: keyed.then(key),
@@ -510,12 +510,12 @@ impl Clients {
             ticket,
             command,
             explain: number.is_multiple_of(7),
-            patience_ticks: None,
+            timeout_ticks: None,
         });
     }
 
     pub(crate) fn read(&mut self, node: &mut Node) {
-        let ticket = self.ask(node, Ask::Read);
+        let ticket = self.ask(node, CallKind::Read);
         node.inputs.push(Input::Read { ticket });
     }
 
@@ -523,7 +523,7 @@ impl Clients {
         let gone: Vec<Ticket> =
             self.open.iter().filter(|(_, asked)| asked.node == node).map(|(ticket, _)| *ticket).collect();
         for ticket in gone {
-            if let Some(Asked { what: Ask::Add { command, keyed: true }, .. }) = self.open.remove(&ticket) {
+            if let Some(Call { what: CallKind::Add { command, keyed: true }, .. }) = self.open.remove(&ticket) {
                 self.again.push(command);
             }
         }
@@ -533,9 +533,9 @@ impl Clients {
     /// - Each call is answered only once.
     /// - A retry gets the same position again.
     /// - For a command without a request key, the position is higher than any position returned before the call began.
-    fn on_answer(&mut self, ticket: Ticket, outcome: Outcome) {
+    fn on_answer(&mut self, ticket: Ticket, outcome: ProposeResult) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
-        let Ask::Add { command, keyed } = asked.what else { panic!("a read is not answered as a proposal") };
+        let CallKind::Add { command, keyed } = asked.what else { panic!("a read is not answered as a proposal") };
         let error = match outcome {
             Ok(reply) => {
                 let place = u64::from_le_bytes(reply[..].try_into().unwrap());
@@ -547,7 +547,7 @@ impl Clients {
                     None => {}
                     Some(before) => assert_eq!(place, before, "the first answer stays"),
                 }
-                self.told = self.told.max(place);
+                self.highest_seen = self.highest_seen.max(place);
                 return self.count("proposals answered");
             }
             Err(error) => error,
@@ -578,15 +578,15 @@ impl Clients {
     /// Checks a served read: it must see every command that was answered before the read began.
     fn on_read(&mut self, ticket: Ticket, place: u64) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
-        assert!(matches!(asked.what, Ask::Read));
+        assert!(matches!(asked.what, CallKind::Read));
         assert!(place >= asked.floor, "a read of place {place} missed what was told before: {}", asked.floor);
-        self.told = self.told.max(place);
+        self.highest_seen = self.highest_seen.max(place);
         self.count("reads served");
     }
 
     fn on_read_refused(&mut self, ticket: Ticket) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
-        assert!(matches!(asked.what, Ask::Read));
+        assert!(matches!(asked.what, CallKind::Read));
         self.count("reads refused");
     }
 }

@@ -10,14 +10,14 @@ use quorate_raft::ready::{Durable, Fact};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::apply::Applier;
-use quorate_replica::admin::ClusterOutcome;
+use quorate_replica::admin::AdminResult;
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::apply::Difference;
-use quorate_replica::effect::{Answered, ApplyBatch, Effect, FetchPurpose};
+use quorate_replica::apply::Divergence;
+use quorate_replica::effect::{ProposalResponse, ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::trace::LeaderTrace;
 use quorate_replica::input::{Input, Now, Ticket};
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::RequestId;
 use quorate_replica::session::SessionLimits;
@@ -25,22 +25,22 @@ use quorate_replica::session::SessionLimits;
 use crate::apply::applier::{Tally, envelope};
 
 /// A single replica, node 1, for which the test plays all peers. Its clock advances by a millisecond with each batch of inputs.
-pub(crate) struct Solo {
+pub(crate) struct SingleNode {
     pub(crate) replica: Replica,
     pub(crate) applier: Applier<Tally>,
     pub(crate) now_us: u64,
     /// Batches that the applier has not applied yet.
     pub(crate) batches: Vec<ApplyBatch>,
     /// Answers to local callers, in order.
-    pub(crate) answers: Vec<(Ticket, Answered)>,
+    pub(crate) responses: Vec<(Ticket, ProposalResponse)>,
     /// Answers to reads, in order.
     pub(crate) reads: Vec<(Ticket, Result<Index, ReadError>)>,
     /// The time of the last read that was served, in milliseconds since 1970.
     pub(crate) read_ms: u64,
     pub(crate) sent: Vec<(NodeId, PeerMessage)>,
     /// The replica's answers to leadership transfers and membership changes, oldest first.
-    pub(crate) cluster_answers: Vec<(Ticket, ClusterOutcome)>,
-    /// The first and last index of each range of entries that the replica has asked to read from the log. `Solo` only records these requests; it does
+    pub(crate) admin_responses: Vec<(Ticket, AdminResult)>,
+    /// The first and last index of each range of entries that the replica has asked to read from the log. `SingleNode` only records these requests; it does
     /// not answer them.
     pub(crate) fetches: Vec<(Index, Index)>,
     pub(crate) diverged: Vec<(Index, Vec<NodeId>, bool)>,
@@ -50,7 +50,7 @@ pub(crate) struct Solo {
     pub(crate) snapshots: Vec<Effect>,
     /// The proposal traces that the replica has reported with `Effect::Traced`, in order.
     pub(crate) traces: Vec<LeaderTrace>,
-    /// The replica's reactions when a peer refuses this node's start number, in order. `Some(n)`: use a number above `n` (`Effect::StartAbove`).
+    /// The replica's reactions when a peer refuses this node's start number, in order. `Some(n)`: use a number above `n` (`Effect::RaiseStartNumber`).
     /// `None`: stop the node (`Effect::Superseded`).
     pub(crate) starts: Vec<Option<u64>>,
 }
@@ -58,29 +58,29 @@ pub(crate) struct Solo {
 pub(crate) const ME: NodeId = NodeId::new(1);
 pub(crate) const PEER: NodeId = NodeId::new(2);
 
-impl Solo {
-    pub(crate) fn new(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
+impl SingleNode {
+    pub(crate) fn new(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
         // `id_given: 3` marks the node ids up to 3 as assigned. So the replica accepts messages from nodes 2 and 3 even if they are not voters.
         let members = Membership::of_voters((1..=voters).map(NodeId::new));
-        Solo::of(Stored::bootstrap(Membership { id_given: 3, ..members }), change)
+        SingleNode::of(Stored::bootstrap(Membership { id_given: 3, ..members }), change)
     }
 
-    pub(crate) fn of(stored: Stored, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
+    pub(crate) fn of(stored: Stored, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
         let mut config = ReplicaConfig::new(77, 1);
         config.proposal_timeout_ticks = 1_000;
         config.read_timeout_ticks = 1_000;
         config.forward_retry_ticks = 100;
         change(&mut config);
-        Solo {
+        SingleNode {
             replica: Replica::new(config, Raft::new(Config::new(ME), stored)),
             applier: Applier::new(Tally::default(), Level::FIRST, SessionLimits::default()),
             now_us: 0,
             batches: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             reads: Vec::new(),
             read_ms: 0,
             sent: Vec::new(),
-            cluster_answers: Vec::new(),
+            admin_responses: Vec::new(),
             fetches: Vec::new(),
             diverged: Vec::new(),
             ignored: Vec::new(),
@@ -91,47 +91,47 @@ impl Solo {
     }
 
     /// Creates the leader of a cluster with one voter. The node has already opened the session that it uses for proposals without a request id.
-    pub(crate) fn leader(change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
-        let mut solo = Solo::new(1, change);
-        solo.turn(vec![Input::Campaign]);
-        solo.turn(vec![propose(1_000_000, None, 0, false)]);
-        while solo.answers.is_empty() {
-            assert!(!solo.batches.is_empty(), "the first proposal is on its way to the applier");
-            solo.apply();
+    pub(crate) fn leader(change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
+        let mut driver = SingleNode::new(1, change);
+        driver.turn(vec![Input::Campaign]);
+        driver.turn(vec![propose(1_000_000, None, 0, false)]);
+        while driver.responses.is_empty() {
+            assert!(!driver.batches.is_empty(), "the first proposal is on its way to the applier");
+            driver.apply();
         }
-        assert_eq!(solo.answers.pop().map(|(ticket, _)| ticket), Some(Ticket(1_000_000)));
-        solo
+        assert_eq!(driver.responses.pop().map(|(ticket, _)| ticket), Some(Ticket(1_000_000)));
+        driver
     }
 
     /// The leader of `voters` voters in term 1. Its own session is open.
-    pub(crate) fn leader_of(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
-        let mut solo = Solo::new(voters, change);
-        solo.turn(vec![Input::Campaign]);
+    pub(crate) fn leader_of(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
+        let mut driver = SingleNode::new(voters, change);
+        driver.turn(vec![Input::Campaign]);
         let vote = |peer| raft(NodeId::new(peer), 1, Message::VoteResponse { granted: true, wall_ms: 0 });
-        solo.turn((2..=voters).map(vote).collect());
-        solo.turn(vec![propose(1_000_000, None, 0, false)]);
-        while solo.answers.is_empty() {
-            solo.acknowledge_all(voters);
-            solo.apply();
+        driver.turn((2..=voters).map(vote).collect());
+        driver.turn(vec![propose(1_000_000, None, 0, false)]);
+        while driver.responses.is_empty() {
+            driver.acknowledge_all(voters);
+            driver.apply();
         }
-        solo.answers.clear();
-        solo.sent.clear();
-        solo
+        driver.responses.clear();
+        driver.sent.clear();
+        driver
     }
 
     /// All other voters acknowledge the log of this leader.
     pub(crate) fn acknowledge_all(&mut self, voters: u64) {
         let matched = self.replica.raft().last().index;
-        let answer = |peer| raft(NodeId::new(peer), 1, Message::AppendResponse { matched });
-        self.turn((2..=voters).map(answer).collect());
+        let respond = |peer| raft(NodeId::new(peer), 1, Message::AppendResponse { matched });
+        self.turn((2..=voters).map(respond).collect());
     }
 
     /// One of three voters, with node 2 as its leader in term 1.
-    pub(crate) fn follower(change: impl FnOnce(&mut ReplicaConfig)) -> Solo {
-        let mut solo = Solo::new(3, change);
-        solo.turn(vec![raft(PEER, 1, heartbeat(1, 1))]);
-        solo.sent.clear();
-        solo
+    pub(crate) fn follower(change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
+        let mut driver = SingleNode::new(3, change);
+        driver.turn(vec![raft(PEER, 1, heartbeat(1, 1))]);
+        driver.sent.clear();
+        driver
     }
 
     /// Runs a turn, and further turns for finished writes. The applier does nothing.
@@ -154,13 +154,13 @@ impl Solo {
                         self.reads.push((ticket, Ok(index)));
                         self.read_ms = time_ms;
                     }
-                    Effect::RefuseRead { ticket, error } => self.reads.push((ticket, Err(error))),
-                    Effect::Answer { ticket, answered } => self.answers.push((ticket, answered)),
+                    Effect::RejectRead { ticket, error } => self.reads.push((ticket, Err(error))),
+                    Effect::Respond { ticket, response } => self.responses.push((ticket, response)),
                     Effect::Fetch { purpose, from, through, .. } => {
                         assert_eq!(purpose, FetchPurpose::Apply, "no peer is behind the window");
                         self.fetches.push((from, through));
                     }
-                    Effect::Diverged(Difference { index, from, outvoted }) => {
+                    Effect::Diverged(Divergence { index, from, outvoted }) => {
                         self.diverged.push((index, from, outvoted))
                     }
                     effect @ (Effect::TakeSnapshot { .. }
@@ -169,10 +169,10 @@ impl Solo {
                     | Effect::ReadChunk { .. }
                     | Effect::StoreChunk { .. }
                     | Effect::DiscardSnapshot) => self.snapshots.push(effect),
-                    Effect::AnswerCluster { ticket, result } => self.cluster_answers.push((ticket, result)),
+                    Effect::RespondAdmin { ticket, result } => self.admin_responses.push((ticket, result)),
                     Effect::Fact(Fact::Ignored { reason, .. }) => self.ignored.push(reason),
                     Effect::Traced(traced) => self.traces.push(*traced),
-                    Effect::StartAbove { known } => self.starts.push(Some(known)),
+                    Effect::RaiseStartNumber { known } => self.starts.push(Some(known)),
                     Effect::Superseded { .. } => self.starts.push(None),
                     Effect::Fact(_) => {}
                 }
@@ -189,8 +189,8 @@ impl Solo {
         for batch in std::mem::take(&mut self.batches) {
             let applied = self.applier.apply(batch);
             reports.push(applied.report);
-            for answer in applied.answers {
-                self.answers.push((answer.ticket, answer.finish(self.now_us)));
+            for respond in applied.responses {
+                self.responses.push((respond.ticket, respond.finish(self.now_us)));
             }
         }
         self.turn(reports);
@@ -213,7 +213,7 @@ impl Solo {
 
     pub(crate) fn outcomes(&mut self) -> Vec<(u64, Result<u64, ProposeError>)> {
         let number = |bytes: Bytes| u64::from_le_bytes(bytes[..].try_into().unwrap());
-        self.answers.drain(..).map(|(ticket, answered)| (ticket.0, answered.outcome.map(number))).collect()
+        self.responses.drain(..).map(|(ticket, response)| (ticket.0, response.outcome.map(number))).collect()
     }
 }
 
@@ -222,12 +222,12 @@ pub(crate) fn propose(ticket: u64, request_id: Option<RequestId>, amount: u64, e
         ticket: Ticket(ticket),
         command: envelope(request_id, amount),
         explain,
-        patience_ticks: None,
+        timeout_ticks: None,
     }
 }
 
 /// The answer of a follower to the heartbeat of `round`. `wall_ms` is its wall clock, or 0 if that is unknown.
-pub(crate) fn heartbeat_answer(round: u64, wall_ms: u64) -> Message {
+pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
     Message::HeartbeatResponse {
         round,
         standing: Standing::default(),
@@ -244,13 +244,13 @@ pub(crate) fn raft(from: NodeId, term: u64, message: Message) -> Input {
     Input::Received { from, message: PeerMessage::Raft(envelope) }
 }
 
-pub(crate) fn answer(from: NodeId, ticket: Ticket, answer: ForwardAnswer) -> Input {
-    Input::Received { from, message: PeerMessage::ForwardReply { answers: vec![(ticket, answer)] } }
+pub(crate) fn respond(from: NodeId, ticket: Ticket, respond: ForwardResponse) -> Input {
+    Input::Received { from, message: PeerMessage::ForwardResponses { responses: vec![(ticket, respond)] } }
 }
 
-pub(crate) fn answered(amount: u64) -> ForwardAnswer {
+pub(crate) fn proposal_response(amount: u64) -> ForwardResponse {
     let outcome = Ok(Bytes::copy_from_slice(&amount.to_le_bytes()));
-    ForwardAnswer::Answered(Answered { outcome, trace: None })
+    ForwardResponse::Proposal(ProposalResponse { outcome, trace: None })
 }
 
 pub(crate) fn key() -> Option<RequestId> {

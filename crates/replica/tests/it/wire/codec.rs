@@ -7,15 +7,15 @@ use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::admin::{ClusterError, ClusterRequest};
+use quorate_replica::admin::{ClusterError, AdminRequest};
 use quorate_replica::wire::MAX_ENVELOPE_BYTES;
-use quorate_replica::apply::StateMark;
-use quorate_replica::effect::Answered;
+use quorate_replica::apply::StateChecksum;
+use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::ProposeError;
 use quorate_replica::trace::{Step, StepKind};
 use quorate_replica::input::Ticket;
 use quorate_replica::wire;
-use quorate_replica::wire::{ForwardAnswer, PeerMessage};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::Codec;
 
@@ -56,7 +56,7 @@ fn envelopes() -> Vec<CommandEnvelope> {
     ]
 }
 
-fn answers() -> Vec<ForwardAnswer> {
+fn responses() -> Vec<ForwardResponse> {
     let node = NodeId::new(3);
     let kinds = [
         StepKind::Accepted,
@@ -67,7 +67,7 @@ fn answers() -> Vec<ForwardAnswer> {
         StepKind::Applied,
     ];
     let steps: Vec<Step> =
-        kinds.into_iter().zip(0..).map(|(what, at_us)| Step { node, at_us, what }).collect();
+        kinds.into_iter().zip(0..).map(|(what, at_us)| Step { node, at_us, kind: what }).collect();
     let errors = [
         ProposeError::NoLeader { leader: None },
         ProposeError::NoLeader { leader: Some(node) },
@@ -84,16 +84,16 @@ fn answers() -> Vec<ForwardAnswer> {
         ProposeError::DiskFull,
         ProposeError::Removed,
     ];
-    let mut answers = vec![
-        ForwardAnswer::NotLeader,
-        ForwardAnswer::Overloaded,
-        ForwardAnswer::ReadIndex { index: Index(0), time_ms: u64::MAX },
-        ForwardAnswer::Answered(Answered { outcome: Ok(Bytes::from_static(b"yes")), trace: Some(steps) }),
-        ForwardAnswer::Answered(Answered { outcome: Ok(Bytes::new()), trace: Some(vec![]) }),
+    let mut responses = vec![
+        ForwardResponse::NotLeader,
+        ForwardResponse::Overloaded,
+        ForwardResponse::ReadIndex { index: Index(0), time_ms: u64::MAX },
+        ForwardResponse::Proposal(ProposalResponse { outcome: Ok(Bytes::from_static(b"yes")), trace: Some(steps) }),
+        ForwardResponse::Proposal(ProposalResponse { outcome: Ok(Bytes::new()), trace: Some(vec![]) }),
     ];
-    answers
-        .extend(errors.map(|error| ForwardAnswer::Answered(Answered { outcome: Err(error), trace: None })));
-    answers
+    responses
+        .extend(errors.map(|error| ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })));
+    responses
 }
 
 fn messages() -> Vec<PeerMessage> {
@@ -107,13 +107,13 @@ fn messages() -> Vec<PeerMessage> {
             message: heartbeat(4, 5),
         }),
         PeerMessage::Forward { proposals },
-        PeerMessage::ForwardReply {
-            answers: answers().into_iter().zip(1..).map(|(a, n)| (Ticket(n), a)).collect(),
+        PeerMessage::ForwardResponses {
+            responses: responses().into_iter().zip(1..).map(|(a, n)| (Ticket(n), a)).collect(),
         },
         PeerMessage::ForwardRead { ticket: Ticket(8) },
         PeerMessage::StatusRequest { ticket: Ticket(9) },
-        PeerMessage::StatusReply { ticket: Ticket(9), status: Bytes::from_static(b"fine") },
-        PeerMessage::SnapshotAsk { last: EntryId::new(3, 9), chunk: 7 },
+        PeerMessage::StatusResponse { ticket: Ticket(9), status: Bytes::from_static(b"fine") },
+        PeerMessage::SnapshotChunkRequest { last: EntryId::new(3, 9), chunk: 7 },
         PeerMessage::SnapshotChunk {
             name: SnapshotName { last: EntryId::new(3, 9), bytes: 1 << 40, check: 77 },
             chunk: 8,
@@ -121,10 +121,10 @@ fn messages() -> Vec<PeerMessage> {
         },
         PeerMessage::SnapshotGone { last: EntryId::new(3, 9) },
         PeerMessage::SnapshotFetching { last: EntryId::new(3, 9) },
-        PeerMessage::StateMarks {
-            marks: vec![
-                StateMark { index: Index(64), hash: 7 },
-                StateMark { index: Index(128), hash: u64::MAX },
+        PeerMessage::StateChecksums {
+            checksums: vec![
+                StateChecksum { index: Index(64), hash: 7 },
+                StateChecksum { index: Index(128), hash: u64::MAX },
             ],
         },
     ];
@@ -169,22 +169,22 @@ fn cluster_messages() -> Vec<PeerMessage> {
         ClusterRefusal::NotTakenOver { to: node },
     ];
     results.extend(reasons.map(|reason| Err(ClusterError::Refused(reason))));
-    let answers = results.into_iter().map(|result| (ticket, ForwardAnswer::Cluster(result))).collect();
-    let replies = [PeerMessage::ForwardReply { answers }].into_iter();
+    let responses = results.into_iter().map(|result| (ticket, ForwardResponse::Admin(result))).collect();
+    let replies = [PeerMessage::ForwardResponses { responses }].into_iter();
     let changes = [
         Change::Add { node: Some(node), address: "żółw:1".into(), voter: true, replaces: Some(node) },
         Change::Add { node: None, address: String::new(), voter: false, replaces: None },
         Change::Promote { node },
         Change::Remove { node },
     ];
-    let requests = [None, Some(node)].map(|to| ClusterRequest::Transfer { to }).into_iter();
+    let requests = [None, Some(node)].map(|to| AdminRequest::Transfer { to }).into_iter();
     let joins = changes
         .clone()
-        .map(|change| ClusterRequest::Join { change, max_level: Level { engine: 1, machine: 7 } });
-    let requests = requests.chain(changes.map(ClusterRequest::Change)).chain(joins);
-    let requests = requests.map(|request| PeerMessage::ClusterRequest { ticket, request });
+        .map(|change| AdminRequest::Join { change, max_level: Level { engine: 1, machine: 7 } });
+    let requests = requests.chain(changes.map(AdminRequest::Change)).chain(joins);
+    let requests = requests.map(|request| PeerMessage::AdminRequest { ticket, request });
     let introduced = vec![(node, "żółw:1".to_owned()), (NodeId::new(4), String::new())];
-    let introductions = [PeerMessage::Introduction { members: introduced }];
+    let introductions = [PeerMessage::MemberAddresses { members: introduced }];
     replies.chain(requests).chain(introductions).collect()
 }
 
@@ -287,7 +287,7 @@ fn a_count_above_the_bytes_is_refused_before_memory_is_taken() {
 #[test]
 fn damaged_bytes_never_panic() {
     let mut state = 7u64;
-    let mut chance = move |below: usize| {
+    let mut rng = move |below: usize| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from((state >> 33) % below as u64).unwrap()
     };
@@ -324,18 +324,18 @@ fn damaged_bytes_never_panic() {
         }
     }
     for _ in 0..100_000 {
-        let (kind, bytes) = &samples[chance(samples.len())];
+        let (kind, bytes) = &samples[rng(samples.len())];
         let mut bytes = bytes.to_vec();
-        for _ in 0..=chance(3) {
-            let at = chance(bytes.len().max(1));
-            match chance(3) {
-                0 if at < bytes.len() => bytes[at] = u8::try_from(chance(256)).unwrap(),
-                1 if at < bytes.len() => bytes[at] ^= 1 << chance(8),
+        for _ in 0..=rng(3) {
+            let at = rng(bytes.len().max(1));
+            match rng(3) {
+                0 if at < bytes.len() => bytes[at] = u8::try_from(rng(256)).unwrap(),
+                1 if at < bytes.len() => bytes[at] ^= 1 << rng(8),
                 2 => bytes.truncate(at),
-                _ => bytes.push(u8::try_from(chance(256)).unwrap()),
+                _ => bytes.push(u8::try_from(rng(256)).unwrap()),
             }
         }
-        let kind = kind.map(|kind| if chance(50) == 0 { u8::try_from(chance(256)).unwrap() } else { kind });
+        let kind = kind.map(|kind| if rng(50) == 0 { u8::try_from(rng(256)).unwrap() } else { kind });
         read(kind, Bytes::from(bytes));
     }
 }

@@ -4,27 +4,27 @@
 use bytes::Bytes;
 use quorate_raft::message::{Envelope, Message};
 use quorate_raft::types::{Index, NodeId, Term};
-use quorate_replica::apply::StateMark;
+use quorate_replica::apply::StateChecksum;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::wire::PeerMessage;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 
-use crate::support::single_node::{ME, PEER, Solo, answer, answered, heartbeat, key, propose, raft};
+use crate::support::single_node::{ME, PEER, SingleNode, respond, proposal_response, heartbeat, key, propose, raft};
 
-fn refused(solo: &mut Solo, message: &PeerMessage) {
-    let (last, told) = (solo.replica.raft().last(), solo.ignored.len());
-    solo.sent.clear();
-    solo.turn(vec![Input::Received { from: PEER, message: message.clone() }]);
-    assert_eq!(solo.replica.raft().last(), last, "{message:?}");
-    assert_eq!(solo.sent, [], "{message:?}");
-    assert_eq!(solo.ignored.len(), told + 1, "{message:?}");
+fn refused(driver: &mut SingleNode, message: &PeerMessage) {
+    let (last, highest_seen) = (driver.replica.raft().last(), driver.ignored.len());
+    driver.sent.clear();
+    driver.turn(vec![Input::Received { from: PEER, message: message.clone() }]);
+    assert_eq!(driver.replica.raft().last(), last, "{message:?}");
+    assert_eq!(driver.sent, [], "{message:?}");
+    assert_eq!(driver.ignored.len(), highest_seen + 1, "{message:?}");
 }
 
 /// Regression test: a peer could forward a command that raised the feature level higher than any node understood. Every node then stopped, and
 /// stopped again after each restart.
 #[test]
 fn a_forwarded_command_passes_the_checks_of_a_callers() {
-    let mut solo = Solo::leader_of(3, |_| {});
+    let mut driver = SingleNode::leader_of(3, |_| {});
     let level = CommandEnvelope {
         kind: CommandKind::RaiseLevel,
         body: Bytes::copy_from_slice(&u32::MAX.to_le_bytes()),
@@ -37,45 +37,45 @@ fn a_forwarded_command_passes_the_checks_of_a_callers() {
     let encoded = [level, unnamed, without_id].map(|command| command.encode().expect("its fields are short"));
     let garbage = [Bytes::new(), Bytes::from_static(b"\x01"), Bytes::from_static(b"\xff\xff\xff\xff")];
     for command in encoded.into_iter().chain(garbage) {
-        refused(&mut solo, &PeerMessage::Forward { proposals: vec![(Ticket(1), command, false)] });
+        refused(&mut driver, &PeerMessage::Forward { proposals: vec![(Ticket(1), command, false)] });
     }
     let session = Some(RequestId::Session { session: 1, sequence: 0, acknowledged: 0 });
     let opens =
         CommandEnvelope { kind: CommandKind::OpenSession, request_id: session, ..CommandEnvelope::default() };
     let proposals = vec![(Ticket(2), opens.encode().expect("its fields are short"), false)];
-    let last = solo.replica.raft().last().index;
-    solo.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
-    assert_eq!(solo.replica.raft().last().index, last.next(), "a node opens its session through the leader");
+    let last = driver.replica.raft().last().index;
+    driver.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
+    assert_eq!(driver.replica.raft().last().index, last.next(), "a node opens its session through the leader");
 }
 
 #[test]
 fn state_marks_of_indices_without_a_mark_are_refused() {
-    let mut solo = Solo::follower(|_| {});
-    let mark = |index| StateMark { index: Index(index), hash: 1 };
-    let many = (1..2_000).map(|number| mark(64 * number)).collect();
-    for marks in [vec![mark(65)], vec![mark(128), mark(64)], vec![mark(64), mark(64)], many] {
-        refused(&mut solo, &PeerMessage::StateMarks { marks });
+    let mut driver = SingleNode::follower(|_| {});
+    let checksum = |index| StateChecksum { index: Index(index), hash: 1 };
+    let many = (1..2_000).map(|number| checksum(64 * number)).collect();
+    for checksums in [vec![checksum(65)], vec![checksum(128), checksum(64)], vec![checksum(64), checksum(64)], many] {
+        refused(&mut driver, &PeerMessage::StateChecksums { checksums });
     }
 }
 
 #[test]
 fn an_envelope_in_the_name_of_another_node_is_refused() {
-    let mut solo = Solo::follower(|_| {});
+    let mut driver = SingleNode::follower(|_| {});
     let message = Message::VoteResponse { granted: true, wall_ms: 0 };
     let envelope = Envelope { from: NodeId::new(3), to: ME, term: Term(1), message };
-    refused(&mut solo, &PeerMessage::Raft(envelope));
+    refused(&mut driver, &PeerMessage::Raft(envelope));
 }
 
 /// Regression test: a peer that was not asked could answer a proposal, and the caller got the forged answer.
 #[test]
 fn only_the_node_that_was_asked_answers_a_proposal() {
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![propose(1, key(), 5, false)]);
-    let (_, ticket, _) = solo.forwarded().remove(0);
-    solo.turn(vec![answer(NodeId::new(3), ticket, answered(6))]);
-    assert_eq!(solo.outcomes(), []);
-    solo.turn(vec![answer(PEER, ticket, answered(5))]);
-    assert_eq!(solo.outcomes(), [(1, Ok(5))]);
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![propose(1, key(), 5, false)]);
+    let (_, ticket, _) = driver.forwarded().remove(0);
+    driver.turn(vec![respond(NodeId::new(3), ticket, proposal_response(6))]);
+    assert_eq!(driver.outcomes(), []);
+    driver.turn(vec![respond(PEER, ticket, proposal_response(5))]);
+    assert_eq!(driver.outcomes(), [(1, Ok(5))]);
 }
 
 /// A node ignores messages from an unknown node while it knows a leader. Without a leader, it accepts them: the sender may be a new member whose
@@ -84,10 +84,10 @@ fn only_the_node_that_was_asked_answers_a_proposal() {
 fn a_node_that_the_log_does_not_name_is_heard_only_where_nobody_leads() {
     let stranger = NodeId::new(9);
     let heartbeat = heartbeat(0, 1);
-    let mut solo = Solo::follower(|_| {});
-    solo.turn(vec![raft(stranger, 5, heartbeat.clone())]);
-    assert_eq!(solo.replica.raft().term(), Term(1));
-    let mut solo = Solo::new(3, |_| {});
-    solo.turn(vec![raft(stranger, 5, heartbeat)]);
-    assert_eq!(solo.replica.raft().leader(), Some(stranger));
+    let mut driver = SingleNode::follower(|_| {});
+    driver.turn(vec![raft(stranger, 5, heartbeat.clone())]);
+    assert_eq!(driver.replica.raft().term(), Term(1));
+    let mut driver = SingleNode::new(3, |_| {});
+    driver.turn(vec![raft(stranger, 5, heartbeat)]);
+    assert_eq!(driver.replica.raft().leader(), Some(stranger));
 }

@@ -45,7 +45,6 @@ mod reason;
 mod registry;
 mod reply;
 mod request_text;
-mod shared_map;
 mod signed;
 mod snapshot;
 mod suggest;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::definition::{Definition, StateId};
 use crate::instance::Instance;
-use crate::shared_map::SharedMap;
+use quorate_replica::shared_map::SharedMap;
 
 /// One machine: its versions and its instances.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -13,7 +13,7 @@ pub(crate) struct Machine {
     /// The definitions of the machine, by version. Invariant: never empty.
     pub(crate) versions: BTreeMap<u64, Arc<Definition>>,
     /// The instances. They are shared with snapshots, so a change after a snapshot copies the instance first.
-    pub(crate) instances: SharedMap<Arc<Instance>>,
+    pub(crate) instances: SharedMap<Arc<str>, Arc<Instance>>,
     /// For each version, the number of instances in each state. Invariant: the numbers match the content of `instances`.
     pub(crate) counts: BTreeMap<u64, Vec<u64>>,
     /// `counts` summed over all versions by state name, so that checking a limit does not depend on the number of versions.

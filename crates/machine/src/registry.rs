@@ -374,7 +374,7 @@ impl Registry {
         id: &str,
     ) -> (Arc<Definition>, Arc<str>, Arc<Instance>) {
         let found = self.machines.get_mut(machine).expect("the machine of an instance stays");
-        let (id, instance) = found.instances.remove(id).expect("only an existing instance is deleted");
+        let (id, instance) = found.instances.remove_entry(id).expect("only an existing instance is deleted");
         let definition = Arc::clone(found.definition_of(&instance));
         self.agenda.remove(&definition, &id, &instance);
         found.count((instance.version, instance.state), -1);

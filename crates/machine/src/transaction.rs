@@ -65,7 +65,7 @@ impl Registry {
         let Image { machine, id, instance } = image;
         let Some(found) = self.machines.get(machine.as_str()) else { return };
         let name = found.latest().shared_name();
-        if found.instances.get(&id).is_some() {
+        if found.instances.get(id.as_str()).is_some() {
             self.delete_instance(&name, &id);
         }
         let Some(instance) = instance else { return };

@@ -8,8 +8,8 @@ use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use crate::admin::AdminResult;
 use crate::apply::divergence::Divergence;
 use crate::error::{ProposeError, ReadError};
-use crate::trace::{LeaderTrace, Step, Trace};
 use crate::input::Ticket;
+use crate::trace::{LeaderTrace, Step, Trace};
 use crate::wire::PeerMessage;
 
 /// The result of a proposal: the encoded reply of the state machine, or an error.

@@ -8,8 +8,8 @@ use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 
 use crate::admin::AdminRequest;
 use crate::apply::divergence::StateChecksum;
-use crate::wire::PeerMessage;
 use crate::request::CommandEnvelope;
+use crate::wire::PeerMessage;
 
 /// Identifies a caller that waits for an answer. The runtime chooses it, and never uses it again while the node runs.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -13,23 +13,23 @@ use quorate_raft::ready::{self, Fact, FetchFor, Ready, Refusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::{Index, NodeId, Term};
 
-use crate::apply::queue::ApplyQueue;
-use crate::pending::{Origin, PendingRequests};
-use crate::admin::{AdminStage, AdminCall};
-use crate::config::ReplicaConfig;
+use crate::admin::{AdminCall, AdminStage};
 use crate::apply::divergence::{DivergenceDetector, StateChecksum};
+use crate::apply::queue::ApplyQueue;
+use crate::apply::timer::Timer;
+use crate::config::ReplicaConfig;
 use crate::effect::{ApplyBatch, Effect, FetchPurpose, ProposeResult};
 use crate::error::ReadError;
 use crate::hash::mix;
 use crate::input::{Input, Now, Ticket};
-use crate::wire::{ForwardResponse, PeerMessage};
+use crate::pending::{Origin, PendingRequests};
 use crate::propose::pending::Proposals;
 use crate::read::pending::Reads;
-use crate::snapshot::transfer::{ChunkRequest, SnapshotFetcher, SnapshotServer};
 use crate::snapshot::policy::SnapshotPolicy;
+use crate::snapshot::transfer::{ChunkRequest, SnapshotFetcher, SnapshotServer};
 use crate::status::{ReplicaMetrics, ReplicaStatus};
-use crate::apply::timer::Timer;
 use crate::trace::leader::CommittedTrace;
+use crate::wire::{ForwardResponse, PeerMessage};
 
 /// One member of the cluster without its I/O.
 ///
@@ -406,7 +406,11 @@ impl Replica {
                 self.on_admin_request(Origin::Peer(from, ticket), request);
             }
             PeerMessage::SnapshotChunkRequest { last, chunk } => {
-                self.snapshot_server.on_request(ChunkRequest { to: from, last, chunk }, &self.config, self.tick);
+                self.snapshot_server.on_request(
+                    ChunkRequest { to: from, last, chunk },
+                    &self.config,
+                    self.tick,
+                );
             }
             PeerMessage::SnapshotChunk { name, chunk, bytes } => {
                 for (chunk, bytes) in self.fetcher.on_chunk(from, name, chunk, bytes) {
@@ -558,7 +562,12 @@ impl Replica {
         self.effects.push(Effect::Apply(ApplyBatch { entries, waiters }));
     }
 
-    fn on_applied(&mut self, through: Index, forwarded: Vec<(Ticket, ProposeResult)>, unknown_sessions: &[u128]) {
+    fn on_applied(
+        &mut self,
+        through: Index,
+        forwarded: Vec<(Ticket, ProposeResult)>,
+        unknown_sessions: &[u128],
+    ) {
         let us = self.now.monotonic_us.saturating_sub(self.apply.on_applied(through));
         self.metrics.apply_latency_us.observe(us);
         self.raft.step(ready::Input::Applied(through));
@@ -578,7 +587,8 @@ impl Replica {
         if !mismatches.is_empty() {
             self.send(from, PeerMessage::StateChecksums { checksums: mismatches });
         }
-        self.effects.extend(self.divergence.on_checksums(&membership, node, from, checksums).map(Effect::Diverged));
+        self.effects
+            .extend(self.divergence.on_checksums(&membership, node, from, checksums).map(Effect::Diverged));
     }
 
     /// Sends this node's new state hashes to all other members.

@@ -1,17 +1,22 @@
-//! A map and a queue that are cheap to clone. Their entries are stored in chunks, and clones share each chunk until one of them changes it. Every
-//! snapshot contains the session tables, and commands wait while the tables are cloned.
+//! Copy-on-write collections for state that is cloned into snapshots.
+//!
+//! No command is applied while the state is being cloned, so the clone has to be fast. These
+//! collections keep their entries in reference-counted chunks: a clone copies one pointer per chunk,
+//! and a chunk itself is copied only when it is first modified.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
-/// A sorted map that stores its entries in chunks. Clones of the map share the chunks, and copy a chunk only to change it (copy-on-write). Each chunk
-/// is a sorted queue, because most keys are inserted and removed in ascending order.
+/// An ordered map that is cheap to clone. The methods mirror those of [`BTreeMap`].
+///
+/// A chunk is a sorted deque, which makes inserting and removing keys in ascending order cheap.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedMap<K, V> {
-    /// The entries of the map, in sorted chunks. Each chunk is stored under a lower bound of its keys. Invariant: a chunk holds 1 to `MAX_CHUNK_LEN`
-    /// entries, and all its keys are below the lower bound of the next chunk.
+pub struct SharedMap<K, V> {
+    /// Each chunk is stored under a lower bound of its keys. Invariant: a chunk holds 1 to
+    /// `MAX_CHUNK_LEN` entries, all below the next chunk's bound.
     chunks: BTreeMap<K, Arc<VecDeque<(K, V)>>>,
-    /// The number of entries. Invariant: the sum of the lengths of the chunks.
     len: usize,
 }
 
@@ -22,14 +27,35 @@ impl<K, V> Default for SharedMap<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    pub(crate) fn len(&self) -> usize {
+    /// Returns the number of entries.
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        let last = self.chunks.last_key_value().filter(|(lowest, _)| *lowest <= key);
-        let chunk = last.or_else(|| self.chunks.range(..=key).next_back())?.1;
+    /// Returns whether the map has no entries.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the value of `key`.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        let last = self.chunks.last_key_value().filter(|(bound, _)| (*bound).borrow() <= key);
+        let chunk = last.or_else(|| self.chunks.range(up_to(key)).next_back())?.1;
         find(chunk, key).ok().map(|at| &chunk[at].1)
+    }
+
+    /// Returns the stored key and its value. Copies the entry's chunk if a clone shares it.
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(&K, &mut V)>
+    where
+        K: Borrow<Q>,
+    {
+        let (_, chunk) = self.chunks.range_mut(up_to(key)).next_back()?;
+        let at = find(chunk, key).ok()?;
+        let (key, value) = &mut Arc::make_mut(chunk)[at];
+        Some((key, value))
     }
 
     pub(crate) fn contains_key(&self, key: &K) -> bool {
@@ -44,8 +70,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         self.chunks.last_key_value()?.1.back().map(|(key, value)| (key, value))
     }
 
-    /// Inserts an entry. Returns the value that it replaces.
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    /// Inserts an entry and returns the value it replaces.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let chunk = match self.chunks.last_entry() {
             Some(last) if *last.key() <= key => Some(last.into_mut()),
             _ => self.chunks.range_mut(..=&key).next_back().map(|(_, chunk)| chunk),
@@ -58,17 +84,15 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             }
             self.len += 1;
             if chunk.len() > MAX_CHUNK_LEN {
-                // This chunk of the map is too long. Split it at three quarters, not in the middle: new map keys mostly arrive in ascending order, so
-                // the upper part needs more free space.
+                // Keys mostly arrive in ascending order, so leave more space in the upper part.
                 let upper = chunk.split_off(MAX_CHUNK_LEN * 3 / 4);
                 chunk.shrink_to_fit();
-                assert!(!chunk.is_empty() && !upper.is_empty(), "both parts of a full chunk hold something");
+                assert!(!chunk.is_empty() && !upper.is_empty(), "a split leaves no empty chunk");
                 self.chunks.insert(upper[0].0.clone(), Arc::new(upper));
             }
             return None;
         }
-        // `key` is the new minimum of the map. Insert it into the first chunk, or into a new chunk if the first is full. `key` becomes the lower
-        // bound of that chunk.
+        // `key` is the new minimum, and becomes the bound of the first chunk.
         let mut first = self.chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
         if first.len() < MAX_CHUNK_LEN {
             Arc::make_mut(&mut first).push_front((key.clone(), value));
@@ -81,14 +105,27 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         None
     }
 
-    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        let (under, chunk) = self.chunks.range_mut(..=key).next_back()?;
+    /// Removes `key` and returns its value.
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        self.remove_entry(key).map(|(_, value)| value)
+    }
+
+    /// Removes `key` and returns the stored key and its value.
+    pub fn remove_entry<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+    {
+        let (bound, chunk) = self.chunks.range_mut(up_to(key)).next_back()?;
         let at = find(chunk, key).ok()?;
         let chunk = Arc::make_mut(chunk);
-        let removed = chunk.remove(at).map(|(_, value)| value);
+        let removed = chunk.remove(at);
+        release_capacity(chunk);
         if chunk.is_empty() {
-            let under = under.clone();
-            self.chunks.remove(&under);
+            let bound = bound.clone();
+            self.chunks.remove::<K>(&bound);
         }
         self.len -= 1;
         assert!(self.len > 0 || self.chunks.is_empty(), "a map without entries has no chunks");
@@ -99,10 +136,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         let mut first = self.chunks.first_entry()?;
         let chunk = Arc::make_mut(first.get_mut());
         let popped = chunk.pop_front();
-        if chunk.len() < chunk.capacity() / 4 {
-            // Free unused capacity: thousands of sessions may each keep one reply in a chunk that once held hundreds.
-            chunk.shrink_to(chunk.capacity() / 2);
-        }
+        release_capacity(chunk);
         if first.get().is_empty() {
             first.remove();
         }
@@ -110,16 +144,41 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         popped
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    /// Iterates over all entries in key order.
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.values().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
+    }
+
+    /// Iterates in key order over the entries after `key`, or over all entries if it is `None`.
+    pub fn after<'a, Q: Ord + ?Sized>(&'a self, key: Option<&'a Q>) -> impl Iterator<Item = (&'a K, &'a V)>
+    where
+        K: Borrow<Q>,
+    {
+        let first = key.and_then(|key| self.chunks.range(up_to(key)).next_back());
+        let first = first.map_or(Bound::Unbounded, |(bound, _)| Bound::Included(bound));
+        self.chunks.range::<K, _>((first, Bound::Unbounded)).flat_map(move |(_, chunk)| {
+            let start = key.map_or(0, |key| chunk.partition_point(|(other, _)| other.borrow() <= key));
+            chunk.range(start..).map(|(key, value)| (key, value))
+        })
     }
 }
 
-/// `Ok` with the position of `key` in `chunk`, or `Err` with the position at which to insert it.
-fn find<K: Ord, V>(chunk: &VecDeque<(K, V)>, key: &K) -> Result<usize, usize> {
+fn up_to<Q: ?Sized>(key: &Q) -> (Bound<&Q>, Bound<&Q>) {
+    (Bound::Unbounded, Bound::Included(key))
+}
+
+/// A binary search with a fast path for appending.
+fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(chunk: &VecDeque<(K, V)>, key: &Q) -> Result<usize, usize> {
     match chunk.back() {
-        Some((last, _)) if last < key => Err(chunk.len()),
-        _ => chunk.binary_search_by(|(found, _)| found.cmp(key)),
+        Some((last, _)) if last.borrow() < key => Err(chunk.len()),
+        _ => chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)),
+    }
+}
+
+/// Keeps memory proportional to the entries: many chunks may each keep one of the hundreds they held.
+fn release_capacity<T>(chunk: &mut VecDeque<T>) {
+    if chunk.len() < chunk.capacity() / 4 {
+        chunk.shrink_to(chunk.capacity() / 2);
     }
 }
 
@@ -132,7 +191,7 @@ impl<K: Ord + Clone, V: Clone + PartialEq> PartialEq for SharedMap<K, V> {
 
 impl<K: Ord + Clone, V: Clone + Eq> Eq for SharedMap<K, V> {}
 
-/// A first-in, first-out queue: a map whose keys are rising numbers.
+/// A FIFO queue that is cheap to clone: a map keyed by a counter.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedQueue<T>(SharedMap<u64, T>);
 
@@ -163,7 +222,7 @@ impl<T: Clone> SharedQueue<T> {
     }
 }
 
-/// Two queues are equal if they hold equal values in the same order. The keys of their internal maps are ignored.
+/// Compares the values only, not the counters they are stored under.
 impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
     fn eq(&self, other: &SharedQueue<T>) -> bool {
         self.len() == other.len() && self.iter().eq(other.iter())
@@ -172,7 +231,7 @@ impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
 
 impl<T: Clone + Eq> Eq for SharedQueue<T> {}
 
-/// The maximum number of entries in a chunk. At this size, a chunk is copied in a few microseconds, and a million entries need only a few thousand chunks.
+/// At this size a chunk is copied in microseconds, and a million entries need a few thousand chunks.
 const MAX_CHUNK_LEN: usize = 512;
 
 #[cfg(test)]
@@ -180,16 +239,18 @@ mod tests {
     use std::collections::{BTreeMap, VecDeque};
     use std::sync::Arc;
 
+    use rand_xoshiro::SplitMix64;
+    use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+
     use super::{MAX_CHUNK_LEN, SharedMap, SharedQueue};
 
-    /// Applies the same random steps to this map and to a standard map.
     #[test]
-    fn it_is_a_map_and_a_copy_keeps_what_it_was() {
+    fn behaves_like_a_btree_map_and_clones_are_unaffected() {
         let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
         let mut copies = Vec::new();
-        let mut random = 1_u64;
+        let mut rng = SplitMix64::seed_from_u64(1);
         for step in 0..20_000_u64 {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let random = rng.next_u64();
             let key = (random >> 33) % 3_000;
             match random >> 62 {
                 0 | 1 => assert_eq!(map.insert(key, step), model.insert(key, step)),
@@ -209,14 +270,14 @@ mod tests {
             for (key, value) in model.into_iter().rev() {
                 rebuilt.insert(key, value);
             }
-            assert!(rebuilt == map, "also if it is cut into other chunks");
+            assert!(rebuilt == map, "equality ignores chunk boundaries");
             rebuilt.insert(4_000, 0);
             assert!(rebuilt != map);
         }
     }
 
     #[test]
-    fn it_is_a_queue_and_a_copy_keeps_what_it_was() {
+    fn behaves_like_a_deque_and_clones_are_unaffected() {
         let (mut queue, mut model) = (SharedQueue::default(), VecDeque::new());
         let mut copies = Vec::new();
         for step in 0..10_000_u64 {
@@ -235,24 +296,77 @@ mod tests {
         }
     }
 
-    /// Cloning the session tables blocks the applier, so it must be fast. A clone must copy only references to the chunks of a table, not the entries in them.
     #[test]
-    fn a_copy_shares_all_chunks_and_a_change_copies_one() {
+    fn a_clone_shares_all_chunks_and_a_write_copies_one() {
         let (mut map, mut queue) = (SharedMap::default(), SharedQueue::default());
         for number in 0..20 * MAX_CHUNK_LEN as u64 {
             map.insert(number, number);
             queue.push_back(number);
         }
-        let (copy, row) = (map.clone(), queue.clone());
+        let (copy, queue_copy) = (map.clone(), queue.clone());
         assert!(map.chunks.len() < 30, "{} chunks: keys in order fill them", map.chunks.len());
         let shared = |map: &SharedMap<u64, u64>| {
             map.chunks.values().filter(|chunk| Arc::strong_count(chunk) > 1).count()
         };
         assert_eq!(shared(&map), map.chunks.len());
         map.insert(7, 0);
+        *map.get_mut(&8).unwrap().1 = 0;
+        assert!(map.get_mut(&u64::MAX).is_none());
         queue.push_back(0);
         queue.pop_front();
         assert_eq!((shared(&map), shared(&copy)), (map.chunks.len() - 1, copy.chunks.len() - 1));
-        assert_eq!(shared(&queue.0), row.0.chunks.len() - 2, "the first and the last one are copied");
+        assert_eq!(shared(&queue.0), queue_copy.0.chunks.len() - 2, "the first and the last one are copied");
+    }
+
+    /// Generates `count` distinct map keys in pseudo-random order.
+    fn ids(count: u64) -> impl Iterator<Item = Arc<str>> {
+        (0..count).map(|number| Arc::from(format!("{:016x}", SplitMix64::seed_from_u64(number).next_u64())))
+    }
+
+    fn check(map: &SharedMap<Arc<str>, u64>, model: &BTreeMap<Arc<str>, u64>) {
+        assert_eq!(map.len(), model.len());
+        assert!(map.iter().eq(model.iter()), "the same entries in the same order");
+        for (id, value) in model.iter().step_by(7) {
+            assert_eq!(map.get(id), Some(value));
+            let after = model.iter().filter(|(other, _)| *other > id).take(3);
+            assert!(map.after(Some(&**id)).take(3).eq(after), "after {id}");
+            let absent = format!("{id}-");
+            assert_eq!(map.get(&*absent), None);
+            assert!(map.after(Some(&*absent)).take(3).eq(map.after(Some(&**id)).take(3)), "after {absent}");
+        }
+        assert!(map.after::<str>(None).eq(model.iter()));
+        assert!(map.after(Some("")).eq(model.iter()), "a key below the first chunk");
+    }
+
+    #[test]
+    fn string_keys_support_borrowed_lookups_and_ranges() {
+        let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+        check(&map, &model);
+        for (id, value) in ids(3 * MAX_CHUNK_LEN as u64).zip(0..) {
+            assert_eq!(map.insert(Arc::clone(&id), value), model.insert(id, value));
+        }
+        check(&map, &model);
+        let (copy, then) = (map.clone(), model.clone());
+        for id in ids(40) {
+            *map.get_mut(&*id).expect("the key exists").1 += 1_000;
+            *model.get_mut(&id).expect("the key exists") += 1_000;
+        }
+        assert_eq!(map.insert("another".into(), 1), None);
+        assert_eq!(map.insert("another".into(), 2), Some(1));
+        model.insert("another".into(), 2);
+        assert!(map.get_mut("nobody").is_none() && map.remove("nobody").is_none());
+        check(&map, &model);
+        check(&copy, &then);
+        assert!(copy != map && copy == copy.clone());
+        for id in ids(3 * MAX_CHUNK_LEN as u64).skip(20) {
+            assert_eq!(map.remove_entry(&*id), model.remove_entry(&id));
+        }
+        check(&map, &model);
+        check(&copy, &then);
+        let rebuilt = then.iter().fold(SharedMap::default(), |mut map, (id, value)| {
+            map.insert(Arc::clone(id), *value);
+            map
+        });
+        assert!(rebuilt == copy, "equality ignores chunk boundaries");
     }
 }

@@ -2,7 +2,7 @@
 
 use quorate_raft::membership::ClusterRefusal;
 use quorate_raft::ready::Fact;
-use quorate_replica::admin::{ClusterError, AdminResult};
+use quorate_replica::admin::{AdminResult, ClusterError};
 
 use crate::scene::Scene;
 

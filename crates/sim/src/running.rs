@@ -11,15 +11,15 @@ use quorate_raft::ready::{Fact, Write};
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
-use quorate_replica::apply::Applier;
 use quorate_replica::admin::AdminRequest;
+use quorate_replica::apply::Applier;
 use quorate_replica::apply::Divergence;
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::input::{Input, Now, Ticket};
-use quorate_replica::wire;
-use quorate_replica::wire::PeerMessage;
 use quorate_replica::replica::Replica;
 use quorate_replica::state_machine::Snapshot;
+use quorate_replica::wire;
+use quorate_replica::wire::PeerMessage;
 use quorate_wal::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare, Wanted};
 
 use self::greeted::Greeted;

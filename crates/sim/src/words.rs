@@ -25,7 +25,9 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
         PeerMessage::StatusResponse { .. } => ("status-reply", String::new()),
         PeerMessage::AdminRequest { request, .. } => ("cluster", format!("{request:?}")),
-        PeerMessage::SnapshotChunkRequest { last, chunk } => ("snapshot-ask", format!("up to {last}, chunk {chunk}")),
+        PeerMessage::SnapshotChunkRequest { last, chunk } => {
+            ("snapshot-ask", format!("up to {last}, chunk {chunk}"))
+        }
         PeerMessage::SnapshotChunk { name, chunk, bytes } => {
             ("snapshot-chunk", format!("up to {}, chunk {chunk}, {} bytes", name.last, bytes.len()))
         }

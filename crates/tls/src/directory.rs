@@ -215,8 +215,7 @@ impl NodeConfigs {
         let own = name_in(&own_chain).map_err(|why| certificate_error(&why))?;
         // A node is the TLS server on some peer connections and the TLS client on others.
         let now = UnixTime::now();
-        let checked =
-            trust.check_server(&own_chain, now).and_then(|()| trust.check_client(&own_chain, now));
+        let checked = trust.check_server(&own_chain, now).and_then(|()| trust.check_client(&own_chain, now));
         checked.map_err(|error| certificate_error(&describe(&error)))?;
         let own_key = own_key(key)?;
         let provider = || Arc::clone(&trust.provider);
@@ -227,7 +226,8 @@ impl NodeConfigs {
         };
         let client = |verifier: Arc<dyn ServerCertVerifier>| {
             let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(TLS13_ONLY);
-            let builder = builder.map_err(config_error)?.dangerous().with_custom_certificate_verifier(verifier);
+            let builder =
+                builder.map_err(config_error)?.dangerous().with_custom_certificate_verifier(verifier);
             builder.with_client_auth_cert(own_chain.clone(), own_key.clone_key()).map_err(config_error)
         };
         let api = Arc::new(ApiVerifier { trust: Arc::clone(&trust), domain: own.domain.clone() });

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::directory::{ClientTls, Files, NodeConfigs, TlsError, holder_in, describe, tls_failure};
+use crate::directory::{ClientTls, Files, NodeConfigs, TlsError, describe, holder_in, tls_failure};
 use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
 use crate::stream::Stream;
@@ -193,7 +193,10 @@ pub struct PeerCertificate {
 
 impl NodeConfigs {
     /// Reads the certificate of the other side of a new connection.
-    fn identify_peer(&self, stream: io::Result<TlsStream<TcpStream>>) -> io::Result<(Stream, Option<PeerCertificate>)> {
+    fn identify_peer(
+        &self,
+        stream: io::Result<TlsStream<TcpStream>>,
+    ) -> io::Result<(Stream, Option<PeerCertificate>)> {
         let refuse = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
         let stream =
             stream.map_err(|error| tls_failure(&error).map_or(error, |failure| refuse(failure.reason)))?;

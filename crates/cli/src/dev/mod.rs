@@ -276,7 +276,11 @@ const SETTINGS_HEADER: &str = "# `quorate dev` writes this file at each start.";
 /// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the directory that contains them.
 fn certificates(args: &DevArgs) -> Result<PathBuf, CliError> {
     let dir = args.data_dir.join("certs");
-    let authority = if dir.exists() { CertificateAuthority::open(&dir)? } else { CertificateAuthority::create(&dir, "dev")? };
+    let authority = if dir.exists() {
+        CertificateAuthority::open(&dir)?
+    } else {
+        CertificateAuthority::create(&dir, "dev")?
+    };
     for id in 1..=args.nodes {
         issue(&authority, &Holder::Node(id), &[], CERTIFICATE_DAYS, &dir)?;
     }

@@ -62,7 +62,12 @@ impl KnownPeers {
 
     /// Checks whether this node accepts a connection with `peer`. For a member, stores the incarnation (the random id of its
     /// data directory) and the id of its latest start in the file PEERS.
-    pub(crate) fn check(&self, peer: NodeId, shown: StorageIdentity, opener: Direction) -> Result<(), PeerError> {
+    pub(crate) fn check(
+        &self,
+        peer: NodeId,
+        shown: StorageIdentity,
+        opener: Direction,
+    ) -> Result<(), PeerError> {
         if !self.welcome.admits(peer) {
             return Err(PeerError::UnknownNode);
         }

@@ -5,7 +5,7 @@ use quorate_raft::level::Level;
 use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::status::Role;
 use quorate_raft::types::NodeId;
-use quorate_replica::admin::{ClusterError, AdminResult, AdminRequest};
+use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 

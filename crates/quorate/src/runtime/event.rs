@@ -5,12 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use quorate_raft::types::{EntryId, NodeId};
-use quorate_replica::admin::{AdminResult, AdminRequest};
+use quorate_replica::admin::{AdminRequest, AdminResult};
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
-use quorate_replica::wire::PeerMessage;
 use quorate_replica::request::CommandEnvelope;
+use quorate_replica::wire::PeerMessage;
 use quorate_transport::InboxPermit;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 

@@ -15,16 +15,17 @@ use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, GroupId, MAX_NODE_ID, NodeId};
 use quorate_replica::apply::Applier;
-use quorate_replica::wire::MAX_ENVELOPE_BYTES;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::input::Input;
-use quorate_replica::wire;
 use quorate_replica::replica::Replica;
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::status::Histogram;
+use quorate_replica::wire;
+use quorate_replica::wire::MAX_ENVELOPE_BYTES;
 use quorate_transport::{
-    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, Direction, SharedBootstrap, StorageIdentity, TransportConfig,
+    Direction, Endpoint, Inbound, Lane, Link, LinkEvent, Listener, SharedBootstrap, StorageIdentity,
+    TransportConfig,
 };
 use quorate_wal::{
     DataDir, Identity, Log, LogError, LogOptions, NodeRecord, RealDisk, SnapshotFile, SnapshotOptions, Wanted,
@@ -627,7 +628,8 @@ fn endpoint(
     };
     let [shown, behind, known_peers] = [(); 3].map(|()| Arc::clone(known_peers));
     let start = move || shown.start();
-    let check_peer = move |peer: NodeId, shown: StorageIdentity, opener: Direction| known_peers.check(peer, shown, opener);
+    let check_peer =
+        move |peer: NodeId, shown: StorageIdentity, opener: Direction| known_peers.check(peer, shown, opener);
     let is_member = move |peer: NodeId| welcome.is_member(peer);
     Ok(Endpoint {
         identity: own,

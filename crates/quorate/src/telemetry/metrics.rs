@@ -239,7 +239,11 @@ mod export {
                     replica.reads_by_round,
                 ),
                 ("quorate_reads_refused", "linearizable reads refused", replica.reads_rejected),
-                ("quorate_entries_applied", "entries handed to the state machine", replica.entries_dispatched),
+                (
+                    "quorate_entries_applied",
+                    "entries handed to the state machine",
+                    replica.entries_dispatched,
+                ),
             ];
             for (name, help, value) in counters {
                 let metric = ConstCounter::new(value);

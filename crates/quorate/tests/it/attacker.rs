@@ -20,9 +20,9 @@ use quorate_replica::admin::AdminRequest;
 use quorate_replica::apply::StateChecksum;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::Ticket;
+use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::wire;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
-use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
 use quorate_wal::{DataDir, Identity, RealDisk, Wanted};
 use sha2::{Digest, Sha256};
@@ -101,7 +101,8 @@ fn message(chance: &mut Chance, known: Known) -> PeerMessage {
         8 if yes => PeerMessage::SnapshotGone { last },
         8 => PeerMessage::SnapshotFetching { last },
         9 => {
-            let mark = |place: u64| StateChecksum { index: Index((near / 64 + place) * 64), hash: chance.next() };
+            let mark =
+                |place: u64| StateChecksum { index: Index((near / 64 + place) * 64), hash: chance.next() };
             PeerMessage::StateChecksums { checksums: (0..3).map(mark).collect() }
         }
         10 => {
@@ -271,7 +272,8 @@ impl Hostile {
         identity: quorate_transport::Identity,
         shown: impl Fn(NodeId) -> u128 + Send + Sync + 'static,
     ) -> Hostile {
-        let config = TransportConfig { initial_backoff_ms: 1, max_backoff_ms: 1, ..TransportConfig::default() };
+        let config =
+            TransportConfig { initial_backoff_ms: 1, max_backoff_ms: 1, ..TransportConfig::default() };
         let endpoint = Arc::new(Endpoint {
             identity,
             bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(

@@ -10,19 +10,19 @@
 mod feature_level;
 mod request;
 
-pub(crate) use request::{AdminStage, AdminCall};
-pub use request::{ClusterError, AdminResult, AdminRequest};
+pub(crate) use request::{AdminCall, AdminStage};
+pub use request::{AdminRequest, AdminResult, ClusterError};
 
 use quorate_raft::level::Level;
 use quorate_raft::membership::ClusterRefusal;
 use quorate_raft::ready::{self, ClusterEnd};
 use quorate_raft::types::NodeId;
 
-use crate::pending::{Origin, Pending};
 use crate::effect::Effect;
 use crate::input::Ticket;
-use crate::wire::{ForwardResponse, PeerMessage};
+use crate::pending::{Origin, Pending};
 use crate::replica::Replica;
+use crate::wire::{ForwardResponse, PeerMessage};
 
 impl Replica {
     /// A local caller sends a request, or a peer sends one to this node as the leader.
@@ -104,7 +104,8 @@ impl Replica {
 
     /// Called when this node loses the leadership. Answers `NoLeader` to the queued cluster requests of peers, so that the peers ask the next leader.
     pub(crate) fn redirect_admin_requests(&mut self) {
-        let is_unstarted = |caller: &Pending<AdminCall>| caller.origin.is_peer() && caller.request.is_unsent();
+        let is_unstarted =
+            |caller: &Pending<AdminCall>| caller.origin.is_peer() && caller.request.is_unsent();
         for number in self.admin_requests.all(is_unstarted) {
             self.requeue_admin_request(number, AdminStage::Queued);
         }
@@ -112,7 +113,11 @@ impl Replica {
 
     /// The leader has answered. Replies from any other node are ignored.
     pub(crate) fn on_admin_response(&mut self, from: NodeId, number: u64, result: AdminResult) {
-        if self.admin_requests.get_mut(number).is_none_or(|caller| caller.request.stage != AdminStage::Sent(from)) {
+        if self
+            .admin_requests
+            .get_mut(number)
+            .is_none_or(|caller| caller.request.stage != AdminStage::Sent(from))
+        {
             return;
         }
         match result {
@@ -161,7 +166,9 @@ impl Replica {
             let error = match caller.request.stage {
                 AdminStage::Blocked => ClusterError::Refused(ClusterRefusal::UnderWay),
                 AdminStage::Queued => ClusterError::NoLeader { leader: self.last_leader() },
-                AdminStage::Started | AdminStage::Sent(_) | AdminStage::SteppedDown(_) => ClusterError::TimedOut,
+                AdminStage::Started | AdminStage::Sent(_) | AdminStage::SteppedDown(_) => {
+                    ClusterError::TimedOut
+                }
             };
             self.complete_admin_request(number, Err(error));
         }

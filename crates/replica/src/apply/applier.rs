@@ -12,16 +12,16 @@ use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
 use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum};
-use crate::effect::{ProposalResponse, ApplyBatch, ProposeResult};
+use crate::apply::skip::SkippedEntry;
+use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
 use crate::error::ProposeError;
-use crate::trace::Trace;
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
 use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
-use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::session::codec as session_codec;
-use crate::apply::skip::SkippedEntry;
+use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::state_machine::{Codec, Context, Snapshot, StateMachine};
+use crate::trace::Trace;
 
 /// The state machine and the tables that make commands exactly-once. It runs on its own thread.
 ///
@@ -300,7 +300,12 @@ impl<S: StateMachine> Applier<S> {
 
     /// Decodes a command and applies it, unless its entry is skipped. Leaves the reply in `self.reply`. If the state machine panics, the name of the
     /// entry is added to the message of the panic. No other function calls `apply`.
-    fn apply_once(&mut self, body: &Bytes, actor: Option<String>, request_id: Option<RequestId>) -> CachedReply {
+    fn apply_once(
+        &mut self,
+        body: &Bytes,
+        actor: Option<String>,
+        request_id: Option<RequestId>,
+    ) -> CachedReply {
         let id = self.applied;
         if self.skipped.iter().any(|skipped| skipped.is(id, body)) {
             return CachedReply::Malformed;

@@ -67,7 +67,12 @@ impl DivergenceDetector {
 
     /// The hashes of this node that contradict `checksums` of the peer `from`. Hashes that the peer has sent before are skipped, so that two nodes do
     /// not contradict each other for ever.
-    pub(crate) fn mismatches(&self, node: NodeId, from: NodeId, checksums: &[StateChecksum]) -> Vec<StateChecksum> {
+    pub(crate) fn mismatches(
+        &self,
+        node: NodeId,
+        from: NodeId,
+        checksums: &[StateChecksum],
+    ) -> Vec<StateChecksum> {
         let mismatch = |checksum: &StateChecksum| {
             let hashes = self.checksums.get(&checksum.index)?;
             let hash = *hashes.get(&node)?;
@@ -101,7 +106,9 @@ impl DivergenceDetector {
         let reach = MAX_AHEAD_LEN * CHECKSUM_INTERVAL;
         let near = self.own_last.0.saturating_sub(reach)..=self.own_last.0.saturating_add(reach);
         let mut found: Option<Divergence> = None;
-        for StateChecksum { index, hash } in checksums.into_iter().filter(|checksum| near.contains(&checksum.index.0)) {
+        for StateChecksum { index, hash } in
+            checksums.into_iter().filter(|checksum| near.contains(&checksum.index.0))
+        {
             let hashes = self.checksums.entry(index).or_default();
             hashes.insert(from, hash);
             let Some(own) = hashes.get(&node) else { continue };

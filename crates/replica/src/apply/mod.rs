@@ -12,6 +12,6 @@ pub(crate) mod queue;
 pub(crate) mod skip;
 pub(crate) mod timer;
 
-pub use applier::{ApplyResult, Applier, LocalResponse};
-pub use divergence::{Divergence, CHECKSUM_INTERVAL, StateChecksum};
+pub use applier::{Applier, ApplyResult, LocalResponse};
+pub use divergence::{CHECKSUM_INTERVAL, Divergence, StateChecksum};
 pub use skip::SkippedEntry;

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use quorate_raft::ready::{self, Refusal};
 use quorate_raft::types::{EntryId, Index, NodeId};
 
-use crate::pending::{Origin, Pending};
-use crate::effect::{ProposalResponse, Effect, ProposeResult, Waiter};
+use crate::effect::{Effect, ProposalResponse, ProposeResult, Waiter};
 use crate::error::ProposeError;
-use crate::trace::{LeaderTrace, Step, StepKind, Trace};
 use crate::input::Ticket;
-use crate::wire::{ForwardResponse, PeerMessage};
+use crate::pending::{Origin, Pending};
 use crate::propose::pending::{Command, PendingProposal, Stage};
 use crate::replica::Replica;
 use crate::request::{CommandEnvelope, CommandKind};
 use crate::trace::leader::CommittedTrace;
+use crate::trace::{LeaderTrace, Step, StepKind, Trace};
+use crate::wire::{ForwardResponse, PeerMessage};
 
 impl Replica {
     /// A local caller proposes a command.
@@ -217,8 +217,9 @@ impl Replica {
 
     /// After a leader change, schedules a resend of the proposals that were forwarded to an earlier leader or were refused.
     pub(crate) fn send_to_new_leader(&mut self) {
-        let is_elsewhere =
-            |caller: &Pending<PendingProposal>| matches!(caller.request.stage, Stage::Forwarded(_) | Stage::Rejected);
+        let is_elsewhere = |caller: &Pending<PendingProposal>| {
+            matches!(caller.request.stage, Stage::Forwarded(_) | Stage::Rejected)
+        };
         for number in self.proposals.callers.all(is_elsewhere) {
             self.proposals.callers.send_at(number, self.tick);
         }
@@ -266,7 +267,9 @@ impl Replica {
             }
             // The leader is overloaded or its disk is full. Retry the proposal if it is not from a local caller, or if an earlier attempt may still
             // be applied. Fail all other proposals at once, because retrying them would fill the queue.
-            Refusal::Overloaded | Refusal::DiskFull if proposal.sent || !matches!(origin, Origin::Local(_)) => {
+            Refusal::Overloaded | Refusal::DiskFull
+                if proposal.sent || !matches!(origin, Origin::Local(_)) =>
+            {
                 return self.retry(number, refusal == Refusal::Overloaded);
             }
             Refusal::Overloaded => ProposeError::Overloaded,
@@ -427,7 +430,11 @@ impl Replica {
                     let why = format!("it has {bytes} bytes, and the leader can send {max_bytes} at most");
                     outcome = Err(ProposeError::ReplyMalformed(why));
                 }
-                return self.respond(peer, ticket, ForwardResponse::Proposal(ProposalResponse { outcome, trace }));
+                return self.respond(
+                    peer,
+                    ticket,
+                    ForwardResponse::Proposal(ProposalResponse { outcome, trace }),
+                );
             }
         };
         if is_own && outcome == Err(ProposeError::SessionUnknown) {

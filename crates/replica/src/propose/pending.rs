@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use quorate_raft::types::{EntryId, NodeId};
 
-use crate::pending::{Origin, Pending, PendingRequests};
-use crate::trace::Trace;
 use crate::input::Ticket;
-use crate::session::node_session::NodeSession;
+use crate::pending::{Origin, Pending, PendingRequests};
 use crate::request::{CommandEnvelope, RequestId};
+use crate::session::node_session::NodeSession;
+use crate::trace::Trace;
 
 /// All unanswered proposals.
 #[derive(Debug)]

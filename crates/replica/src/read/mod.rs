@@ -9,13 +9,13 @@ pub(crate) mod pending;
 use quorate_raft::ready;
 use quorate_raft::types::Index;
 
-use crate::pending::Origin;
 use crate::effect::Effect;
 use crate::error::ReadError;
 use crate::input::Ticket;
-use crate::wire::{ForwardResponse, PeerMessage};
+use crate::pending::Origin;
 use crate::read::pending::Read;
 use crate::replica::Replica;
+use crate::wire::{ForwardResponse, PeerMessage};
 
 impl Replica {
     /// A local caller wants to read, or a peer asks this node as the leader for the read index.

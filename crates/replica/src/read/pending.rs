@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use quorate_raft::types::{Index, NodeId};
 
-use crate::pending::Origin;
 use crate::input::Ticket;
+use crate::pending::Origin;
 
 /// The unanswered reads: those of local callers, and the read requests of peers to this leader.
 ///

@@ -5,9 +5,9 @@ use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 
-use crate::wire::command::MAX_KEY_BYTES;
 use crate::request::PrincipalId;
-use crate::session::table::{ReplyRecord, CachedReply, Session, SessionLimits, Sessions};
+use crate::session::table::{CachedReply, ReplyRecord, Session, SessionLimits, Sessions};
+use crate::wire::command::MAX_KEY_BYTES;
 
 /// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of closed sessions, `keys_since_ms`, and the
 /// request keys of each principal.

@@ -10,4 +10,4 @@ mod fair_share;
 pub(crate) mod node_session;
 pub(crate) mod table;
 
-pub use table::{KEY_DELAY_MS, CachedReply, SessionLimits, Sessions};
+pub use table::{CachedReply, KEY_DELAY_MS, SessionLimits, Sessions};

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::ProposeError;
-use crate::session::fair_share::{Usage, victim};
 use crate::request::{PrincipalId, RequestId};
+use crate::session::fair_share::{Usage, victim};
 use crate::shared_map::{SharedMap, SharedQueue};
 
 /// The size limits of the tables of sessions and request keys. They must be equal on all nodes, because they decide which answers are evicted.

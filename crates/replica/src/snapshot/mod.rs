@@ -13,9 +13,9 @@ use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::effect::Effect;
 use crate::input::Chunk;
-use crate::wire::PeerMessage;
 use crate::replica::Replica;
 use crate::snapshot::transfer::ChunkRequest;
+use crate::wire::PeerMessage;
 
 impl Replica {
     /// A snapshot of this node is durable, or was found at its start.
@@ -38,7 +38,9 @@ impl Replica {
         let full = self.raft.is_paused();
         let slowest = if full { Some(Index(u64::MAX)) } else { self.raft.slowest_peer() };
         let pinned = keep.iter().map(|last| last.index).min();
-        let Some(through) = self.snapshot_policy.compaction_index(&self.config, slowest, pinned) else { return };
+        let Some(through) = self.snapshot_policy.compaction_index(&self.config, slowest, pinned) else {
+            return;
+        };
         assert!(through <= self.raft.snapshot().index, "the log is removed only up to a snapshot");
         self.effects.push(Effect::Compact { through, keep });
     }

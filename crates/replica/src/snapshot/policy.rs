@@ -109,7 +109,8 @@ impl SnapshotPolicy {
         let compaction_index = slowest.map_or(before, |slowest| slowest.clamp(before, newest.index));
         let pinned = pinned.filter(|pinned| {
             let snapshot = self.history.iter().rev().find(|(last, _)| last.index <= *pinned);
-            snapshot.is_some_and(|(_, bytes)| self.dispatched_bytes - bytes <= config.max_snapshot_pin_log_bytes)
+            snapshot
+                .is_some_and(|(_, bytes)| self.dispatched_bytes - bytes <= config.max_snapshot_pin_log_bytes)
         });
         Some(compaction_index.min(pinned.unwrap_or(compaction_index)))
     }

@@ -74,7 +74,8 @@ impl SnapshotFetcher {
         // Request only chunk 0 until it is stored: the total number of chunks is unknown before that.
         let through =
             fetch.known.map_or(1, |(_, chunks)| chunks.min(fetch.stored + config.snapshot_window_len));
-        let wanted = (fetch.requested..through).filter(|chunk| !fetch.out_of_order.contains_key(chunk)).collect();
+        let wanted =
+            (fetch.requested..through).filter(|chunk| !fetch.out_of_order.contains_key(chunk)).collect();
         fetch.requested = fetch.requested.max(through);
         wanted
     }
@@ -102,7 +103,10 @@ impl SnapshotFetcher {
             next.push((fetch.received, bytes));
             fetch.received += 1;
         }
-        assert!(fetch.out_of_order.keys().all(|out_of_order| *out_of_order < fetch.requested), "only requested chunks are kept");
+        assert!(
+            fetch.out_of_order.keys().all(|out_of_order| *out_of_order < fetch.requested),
+            "only requested chunks are kept"
+        );
         next
     }
 
@@ -184,7 +188,8 @@ impl SnapshotServer {
     pub(crate) fn on_request(&mut self, request: ChunkRequest, config: &ReplicaConfig, tick: u64) {
         self.on_fetching(request.to, request.last, tick);
         let of_peer = self.requests.iter().filter(|other| other.to == request.to).count();
-        let has_capacity = self.requests.len() < config.max_snapshot_requests_len && of_peer < MAX_REQUESTS_PER_PEER;
+        let has_capacity =
+            self.requests.len() < config.max_snapshot_requests_len && of_peer < MAX_REQUESTS_PER_PEER;
         if has_capacity && !self.requests.contains(&request) {
             self.requests.push_back(request);
         }

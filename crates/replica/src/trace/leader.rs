@@ -5,9 +5,9 @@ use quorate_raft::status::Status;
 use quorate_raft::types::{EntryId, NodeId};
 
 use crate::effect::Effect;
-use crate::trace::{LeaderTrace, StepKind, Trace};
 use crate::propose::pending::Stage;
 use crate::replica::Replica;
+use crate::trace::{LeaderTrace, StepKind, Trace};
 
 /// A committed proposal with a trace context. The leader reports it when all nodes have acknowledged its entry.
 #[derive(Debug)]

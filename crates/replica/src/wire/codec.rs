@@ -7,14 +7,14 @@ use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotName;
 
-use crate::admin::{ClusterError, AdminRequest};
+use crate::admin::{AdminRequest, ClusterError};
 use crate::apply::divergence::StateChecksum;
 use crate::effect::ProposalResponse;
 use crate::error::ProposeError;
-use crate::trace::{Step, StepKind};
-use crate::wire::{ForwardResponse, PeerMessage};
 use crate::state_machine::DecodeError;
+use crate::trace::{Step, StepKind};
 use crate::wire::fixed::{Reader, Wire, Writer, wire};
+use crate::wire::{ForwardResponse, PeerMessage};
 
 /// Encodes a message. Returns the kind of the frame and its body.
 pub fn encode(message: &PeerMessage) -> (u8, Bytes) {

@@ -5,7 +5,7 @@ use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::types::{EntryId, Index, NodeId};
 
-use crate::admin::{AdminResult, AdminRequest};
+use crate::admin::{AdminRequest, AdminResult};
 use crate::apply::divergence::StateChecksum;
 use crate::effect::ProposalResponse;
 use crate::input::Ticket;
@@ -124,7 +124,9 @@ pub enum ForwardResponse {
 impl ForwardResponse {
     /// The approximate size of the answer in a message, in bytes.
     pub(crate) fn bytes_len(&self) -> usize {
-        let ForwardResponse::Proposal(ProposalResponse { outcome, trace }) = self else { return RESPONSE_BYTES };
+        let ForwardResponse::Proposal(ProposalResponse { outcome, trace }) = self else {
+            return RESPONSE_BYTES;
+        };
         let steps = trace.as_ref().map_or(0, Vec::len);
         RESPONSE_BYTES + outcome.as_ref().map_or(0, Bytes::len) + steps * STEP_BYTES
     }

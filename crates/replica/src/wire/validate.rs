@@ -4,10 +4,10 @@
 use quorate_raft::types::NodeId;
 
 use crate::apply::divergence::is_well_formed;
-use crate::wire::PeerMessage;
 use crate::replica::Replica;
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
 use crate::state_machine::DecodeError;
+use crate::wire::PeerMessage;
 
 impl Replica {
     /// The reason why no correct peer sends this message, or `None` if the message is valid.

@@ -4,11 +4,11 @@ use quorate_raft::level::Level;
 use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::message::{Ground, Message};
 use quorate_raft::types::{EntryId, Index, NodeId};
-use quorate_replica::admin::{ClusterError, AdminResult, AdminRequest};
+use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
-use crate::support::single_node::{ME, PEER, SingleNode, respond, heartbeat, heartbeat_response, raft};
+use crate::support::single_node::{ME, PEER, SingleNode, heartbeat, heartbeat_response, raft, respond};
 
 fn ask(ticket: u64, to: Option<u64>) -> Input {
     let request = AdminRequest::Transfer { to: to.map(NodeId::new) };

@@ -7,7 +7,7 @@ use quorate_replica::input::Input;
 use quorate_replica::input::Ticket;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
-use crate::support::single_node::{PEER, SingleNode, respond, heartbeat, propose, raft};
+use crate::support::single_node::{PEER, SingleNode, heartbeat, propose, raft, respond};
 
 #[test]
 fn a_read_waits_until_the_applier_was_handed_its_index() {

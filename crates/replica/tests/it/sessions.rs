@@ -263,7 +263,8 @@ fn the_least_recently_used_session_goes_when_there_are_too_many() {
 /// A client opens its session again after the cluster has closed it, and repeats its requests. They must not be applied again.
 #[test]
 fn a_session_that_was_forgotten_is_not_opened_again() {
-    let limits = SessionLimits { max_sessions_len: 1, max_closed_sessions_len: 2, ..SessionLimits::default() };
+    let limits =
+        SessionLimits { max_sessions_len: 1, max_closed_sessions_len: 2, ..SessionLimits::default() };
     let forgotten = || Err(ProposeError::RequestIdExpired);
     Script::check(
         limits,

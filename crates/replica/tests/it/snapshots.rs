@@ -184,7 +184,11 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
         chunk(OTHER, last, 1),
         chunk(PEER, EntryId::new(1, 51), 1),
     ]);
-    assert_eq!((kept(&mut driver), wanted(&mut driver)), (vec![], vec![]), "of another node or another snapshot");
+    assert_eq!(
+        (kept(&mut driver), wanted(&mut driver)),
+        (vec![], vec![]),
+        "of another node or another snapshot"
+    );
     driver.turn(vec![chunk(PEER, last, 3), chunk(PEER, last, 2), chunk(PEER, last, 2)]);
     assert_eq!(kept(&mut driver), [], "the first of them is missing");
     driver.tick(10);
@@ -194,7 +198,8 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     driver.turn(vec![offer(OTHER, 2, EntryId::new(2, 90)), propose(7, None, 3, false)]);
     assert_eq!(wanted(&mut driver), [], "another node leads now; the old one still has the snapshot");
     let tells_leader = |driver: &SingleNode| {
-        driver.sent
+        driver
+            .sent
             .iter()
             .any(|(to, message)| *to == OTHER && matches!(message, PeerMessage::SnapshotFetching { .. }))
     };
@@ -205,7 +210,10 @@ fn a_fetch_goes_on_to_its_end_and_takes_the_place_of_the_log() {
     let effects = asked(&mut driver);
     assert_eq!(effects.last().map(String::as_str), Some("Restore { last: 1:50 }"), "{effects:?}");
     let status = driver.replica.status();
-    assert_eq!((status.raft.base, status.raft.commit, status.dispatched_through), (last, Index(50), Index(50)));
+    assert_eq!(
+        (status.raft.base, status.raft.commit, status.dispatched_through),
+        (last, Index(50), Index(50))
+    );
     driver.turn(vec![Input::Applied {
         through: Index(50),
         forwarded: vec![],
@@ -258,7 +266,8 @@ fn peers_are_served_at_a_bounded_rate() {
         config.max_snapshot_requests_len = 5;
     });
     let last = EntryId::new(1, 2);
-    let ask = |chunk| Input::Received { from: PEER, message: PeerMessage::SnapshotChunkRequest { last, chunk } };
+    let ask =
+        |chunk| Input::Received { from: PEER, message: PeerMessage::SnapshotChunkRequest { last, chunk } };
     driver.turn((0..20).map(ask).collect());
     assert_eq!(asked(&mut driver), Vec::<String>::new(), "no tick, no credit");
     let (mut chunks, mut ticks) = (Vec::new(), 0);

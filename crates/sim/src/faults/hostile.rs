@@ -17,9 +17,9 @@ use quorate_replica::admin::AdminRequest;
 use quorate_replica::apply::{CHECKSUM_INTERVAL, StateChecksum};
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::Ticket;
+use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::wire;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
-use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 
 use crate::event::Event;
 use crate::member::{Member, Store};
@@ -47,12 +47,7 @@ pub(crate) fn speak(
                     (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect(),
                 )
             } else {
-                wire::encode(&lie(
-                    rng,
-                    from,
-                    &status,
-                    !status.behind && members[to].store() == Store::Sound,
-                ))
+                wire::encode(&lie(rng, from, &status, !status.behind && members[to].store() == Store::Sound))
             };
             let at_us = scene.now_us + rng.below(1_000);
             scene.at(at_us, Event::Arrive { from: life, to: *to, kind, body, sent_us: at_us, cluster });

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_tls::{Holder, PeerCertificate, Tls};
 
-use crate::handshake::bootstrap::SharedBootstrap;
 use crate::config::TransportConfig;
-use crate::error::{LinkError, HandshakeRejection, RejectionCode};
+use crate::error::{HandshakeRejection, LinkError, RejectionCode};
+use crate::handshake::bootstrap::SharedBootstrap;
 
 /// The identity of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,22 +161,30 @@ impl Endpoint {
 }
 
 /// Checks that the certificate of the other side is for the node `peer`.
-pub(crate) fn check_certificate(certificate: Option<&PeerCertificate>, peer: NodeId) -> Result<(), HandshakeRejection> {
+pub(crate) fn check_certificate(
+    certificate: Option<&PeerCertificate>,
+    peer: NodeId,
+) -> Result<(), HandshakeRejection> {
     match certificate {
-        Some(PeerCertificate { holder, .. }) if *holder != Holder::Node(peer.get()) => Err(HandshakeRejection {
-            code: RejectionCode::WrongCertificate,
-            text: format!(
-                "the certificate is for {holder}, not for node {0}: give node {0} the directory that `quorate cert node {0}` makes",
-                peer.get()
-            ),
-            known_start: None,
-        }),
+        Some(PeerCertificate { holder, .. }) if *holder != Holder::Node(peer.get()) => {
+            Err(HandshakeRejection {
+                code: RejectionCode::WrongCertificate,
+                text: format!(
+                    "the certificate is for {holder}, not for node {0}: give node {0} the directory that `quorate cert node {0}` makes",
+                    peer.get()
+                ),
+                known_start: None,
+            })
+        }
         Some(_) | None => Ok(()),
     }
 }
 
 /// Waits until the certificate of the other side is no longer valid. Never ends without TLS.
-pub(crate) async fn certificate_invalidated(tls: Option<Tls>, certificate: Option<PeerCertificate>) -> LinkError {
+pub(crate) async fn certificate_invalidated(
+    tls: Option<Tls>,
+    certificate: Option<PeerCertificate>,
+) -> LinkError {
     match (tls, certificate) {
         (Some(tls), Some(certificate)) => LinkError::Certificate(tls.until_invalid(&certificate).await),
         (None, _) | (_, None) => std::future::pending().await,

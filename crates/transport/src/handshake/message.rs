@@ -16,9 +16,9 @@ use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, MAX_NUMBER, NodeId, StartId};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::handshake::endpoint::{Identity, StorageIdentity};
-use crate::error::{HandshakeError, LinkError, HandshakeRejection, RejectionCode};
+use crate::error::{HandshakeError, HandshakeRejection, LinkError, RejectionCode};
 use crate::frame::MIN_WIRE_VERSION;
+use crate::handshake::endpoint::{Identity, StorageIdentity};
 
 /// The first message of a handshake. The node that opens the connection (the caller) sends its own identity and the id of the node that it wants to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -248,7 +248,11 @@ impl HandshakeResponse {
                 let [number] = fields.array()?;
                 let length = usize::from(fields.u16()?);
                 let text = String::from_utf8_lossy(fields.take(length)?).into_owned();
-                HandshakeResponse::Rejected(HandshakeRejection { code: RejectionCode::from_number(number), text, known_start: None })
+                HandshakeResponse::Rejected(HandshakeRejection {
+                    code: RejectionCode::from_number(number),
+                    text,
+                    known_start: None,
+                })
             }
             _ => {
                 return Err(HandshakeError::Malformed {

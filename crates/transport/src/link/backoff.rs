@@ -24,14 +24,7 @@ impl Backoff {
         let folded = (seed ^ (seed >> 64)) & u128::from(u64::MAX);
         let state = u64::try_from(folded).expect("masked to 64 bits");
         // The state must not be zero: xorshift would then return only zeros.
-        Backoff {
-            initial_ms,
-            max_ms,
-            failures: 0,
-            state: state.max(1),
-            quick_ms: &[],
-            credit: MAX_CREDIT,
-        }
+        Backoff { initial_ms, max_ms, failures: 0, state: state.max(1), quick_ms: &[], credit: MAX_CREDIT }
     }
 
     /// Counts a failed connection attempt, and returns the time to wait before the next attempt.
@@ -76,7 +69,7 @@ const MAX_CREDIT: Duration = Duration::from_secs(2);
 mod tests {
     use std::time::Duration;
 
-    use super::{QUICK_MS, Backoff};
+    use super::{Backoff, QUICK_MS};
 
     #[test]
     fn a_lost_connection_is_retried_at_once_unless_the_peer_keeps_closing_it() {

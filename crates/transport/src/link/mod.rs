@@ -25,11 +25,13 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::link::backoff::Backoff;
-use crate::handshake::endpoint::{Endpoint, Direction, certificate_invalidated, check_certificate, check_peer};
-use crate::error::{HandshakeError, LinkError, HandshakeRejection, RejectionCode, SendError};
+use crate::error::{HandshakeError, HandshakeRejection, LinkError, RejectionCode, SendError};
 use crate::frame::{Frame, MIN_WIRE_VERSION};
-use crate::handshake::message::{HandshakeResponse, Hello, Lane, HandshakeAck, read_message};
+use crate::handshake::endpoint::{
+    Direction, Endpoint, certificate_invalidated, check_certificate, check_peer,
+};
+use crate::handshake::message::{HandshakeAck, HandshakeResponse, Hello, Lane, read_message};
+use crate::link::backoff::Backoff;
 use crate::link::crash_detector::CrashDetector;
 use crate::socket;
 use crate::task::{self, Task};
@@ -262,7 +264,10 @@ impl Worker {
                             let _ = inbox.send(wrap(LinkEvent::Unreachable { peer: self.shared.peer })).await;
                         }
                         if let LinkError::Bootstrapping(_)
-                        | LinkError::Rejected(HandshakeRejection { code: RejectionCode::NoCluster, .. }) = error
+                        | LinkError::Rejected(HandshakeRejection {
+                            code: RejectionCode::NoCluster,
+                            ..
+                        }) = error
                         {
                             // The peer is up, and the bootstrap takes several round trips.
                             tokio::time::sleep(BOOTSTRAP_PROBE_INTERVAL).await;
@@ -273,7 +278,8 @@ impl Worker {
                         //
                         // Ignore the refusal unless that start is really newer than the current one. A suspended peer may answer an old
                         // handshake late, and a hostile one may echo the start that it was just shown.
-                        if let LinkError::Rejected(HandshakeRejection { known_start: Some(known), .. }) = error
+                        if let LinkError::Rejected(HandshakeRejection { known_start: Some(known), .. }) =
+                            error
                             && !(self.endpoint.start)().follows(known)
                         {
                             let peer = self.shared.peer;
@@ -413,7 +419,10 @@ impl Worker {
             .write_all(&hello.encode())
             .await
             .map_err(|source| LinkError::Io { operation: "sending the handshake", source })?;
-        stream.flush().await.map_err(|source| LinkError::Io { operation: "sending the handshake", source })?;
+        stream
+            .flush()
+            .await
+            .map_err(|source| LinkError::Io { operation: "sending the handshake", source })?;
         let response = read_message(stream, HandshakeResponse::decode).await.map_err(|error| {
             let http = matches!(error, LinkError::Handshake(HandshakeError::Http));
             if http { LinkError::ApiPort } else { error }
@@ -442,8 +451,7 @@ impl Worker {
             .into());
         }
         if ack.node != peer {
-            let text =
-                format!("expected {peer}, but {} answered: correct the address of {peer}", ack.node);
+            let text = format!("expected {peer}, but {} answered: correct the address of {peer}", ack.node);
             return Err(LinkError::Rejected(HandshakeRejection {
                 code: RejectionCode::WrongNode,
                 text,
@@ -565,7 +573,8 @@ async fn write_all(
     const OPERATION: &str = "writing";
     while bytes.has_remaining() {
         let written = timeout(Duration::from_millis(write_timeout_ms), write.write_buf(&mut bytes)).await;
-        let written = written.map_err(|_| LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms })?;
+        let written =
+            written.map_err(|_| LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms })?;
         match written {
             Ok(0) => return Err(LinkError::Closed { operation: OPERATION }),
             Ok(_) => {}

@@ -16,10 +16,12 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::handshake::endpoint::{Endpoint, Direction, StorageIdentity, certificate_invalidated, check_certificate, check_peer};
-use crate::error::{FrameError, LinkError, HandshakeRejection, RejectionCode};
+use crate::error::{FrameError, HandshakeRejection, LinkError, RejectionCode};
 use crate::frame::{Frame, FrameReader};
-use crate::handshake::message::{HandshakeResponse, Hello, Lane, HandshakeAck, read_message};
+use crate::handshake::endpoint::{
+    Direction, Endpoint, StorageIdentity, certificate_invalidated, check_certificate, check_peer,
+};
+use crate::handshake::message::{HandshakeAck, HandshakeResponse, Hello, Lane, read_message};
 use crate::socket;
 use crate::task::{self, Task};
 
@@ -419,7 +421,8 @@ where
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
                 let shared = Arc::clone(&self.shared.budgets.all).acquire_many_owned(bytes).await;
                 let permit = InboxPermit([own, shared].map(|permit| permit.expect("nobody closes a budget")));
-                let message = (self.decode)(Inbound { from: peer, frames, permit }).map_err(LinkError::Body)?;
+                let message =
+                    (self.decode)(Inbound { from: peer, frames, permit }).map_err(LinkError::Body)?;
                 self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
             }
             if end? {
@@ -477,7 +480,10 @@ impl ListenerState {
             .write_all(&response.encode())
             .await
             .map_err(|source| LinkError::Io { operation: "answering the handshake", source })?;
-        stream.flush().await.map_err(|source| LinkError::Io { operation: "answering the handshake", source })?;
+        stream
+            .flush()
+            .await
+            .map_err(|source| LinkError::Io { operation: "answering the handshake", source })?;
         match result {
             Ok(HandshakeResponse::Probed(_)) => Err(LinkError::Bootstrapping("answered a probe")),
             Ok(_) => Ok(Established { stream, certificate, peer: hello.from.node, lane: hello.lane }),
@@ -508,7 +514,8 @@ impl ListenerState {
             let rejection = HandshakeRejection { code: RejectionCode::NoCluster, text, known_start: None };
             return Err((rejection, format!("the caller's cluster is {}", hello.from.cluster)));
         }
-        let storage = StorageIdentity { incarnation: hello.from.incarnation, start: hello.start, behind: hello.behind };
+        let storage =
+            StorageIdentity { incarnation: hello.from.incarnation, start: hello.start, behind: hello.behind };
         check_peer(&self.endpoint, hello.from.node, storage, Direction::Inbound).await?;
         let (start, behind) = ((self.endpoint.start)(), (self.endpoint.is_behind)());
         let storage = StorageIdentity { incarnation: identity.incarnation, start, behind };
@@ -573,8 +580,7 @@ impl ListenerState {
         let reason = error.to_string();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         // Founders that learn of their cluster a moment before this node are no cause for a warning.
-        let is_early =
-            matches!(error, LinkError::RejectedLocally { rejection, .. } if rejection.code == RejectionCode::NoCluster);
+        let is_early = matches!(error, LinkError::RejectedLocally { rejection, .. } if rejection.code == RejectionCode::NoCluster);
         if !is_early && state.should_warn(&reason, Instant::now()) {
             tracing::warn!(%reason, "a connection on the peer port failed before it was accepted");
         } else {
@@ -614,9 +620,8 @@ mod tests {
     #[test]
     fn failed_handshakes_do_not_fill_the_log() {
         let (mut state, begin) = (Connections::default(), Instant::now());
-        let mut warns = |reason: &str, after_ms| {
-            state.should_warn(reason, begin + Duration::from_millis(after_ms))
-        };
+        let mut warns =
+            |reason: &str, after_ms| state.should_warn(reason, begin + Duration::from_millis(after_ms));
         assert!(warns("wrong cluster", 0));
         assert!(!warns("corrupt", 999), "the last warning is less than a second old");
         assert!(warns("corrupt", 1_000));

@@ -8,7 +8,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
-use quorate_transport::{HandshakeResponse, Hello, Identity, Lane, HandshakeRejection, RejectionCode, StorageIdentity, HandshakeAck};
+use quorate_transport::{
+    HandshakeAck, HandshakeRejection, HandshakeResponse, Hello, Identity, Lane, RejectionCode,
+    StorageIdentity,
+};
 
 use crate::support::{bytes_of, frame};
 
@@ -20,9 +23,16 @@ fn the_bytes_of_version_1_are_as_recorded() {
     let start = StartId { number: 3, value: 0x3333 };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
     let hello = Hello { min_version: 1, max_version: 1, from, start, to, lane, behind: false, probe: None };
-    let ack =
-        HandshakeAck { version: 1, node: to, storage: StorageIdentity { incarnation: 0xFEDC, start, behind: false } };
-    let rejection = HandshakeRejection { code: RejectionCode::WrongNode, text: "this is n3".to_owned(), known_start: None };
+    let ack = HandshakeAck {
+        version: 1,
+        node: to,
+        storage: StorageIdentity { incarnation: 0xFEDC, start, behind: false },
+    };
+    let rejection = HandshakeRejection {
+        code: RejectionCode::WrongNode,
+        text: "this is n3".to_owned(),
+        known_start: None,
+    };
     let messages: [(&str, Vec<u8>); 5] = [
         ("hello", hello.encode()),
         ("welcome", HandshakeResponse::Accepted(ack).encode()),

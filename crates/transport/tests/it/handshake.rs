@@ -3,7 +3,8 @@
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    HandshakeResponse, HandshakeError, Hello, Identity, Lane, MAX_WIRE_VERSION, HandshakeRejection, RejectionCode, StorageIdentity, HandshakeAck,
+    HandshakeAck, HandshakeError, HandshakeRejection, HandshakeResponse, Hello, Identity, Lane,
+    MAX_WIRE_VERSION, RejectionCode, StorageIdentity,
 };
 
 use crate::support::START;
@@ -24,7 +25,11 @@ fn responses() -> [HandshakeResponse; 3] {
     let storage = StorageIdentity { incarnation: u128::MAX, start: START, behind: false };
     [
         HandshakeResponse::Accepted(HandshakeAck { version: 0, node: NodeId::new(2), storage }),
-        HandshakeResponse::Rejected(HandshakeRejection { code: RejectionCode::UnknownNode, text: text.clone(), known_start: None }),
+        HandshakeResponse::Rejected(HandshakeRejection {
+            code: RejectionCode::UnknownNode,
+            text: text.clone(),
+            known_start: None,
+        }),
         HandshakeResponse::Rejected(HandshakeRejection {
             code: RejectionCode::StaleStart,
             text,
@@ -118,16 +123,20 @@ fn what_is_no_handshake_is_named() {
     for (bytes, error) in cases {
         assert_eq!(Hello::decode(bytes), Err(error), "{}", String::from_utf8_lossy(bytes));
     }
-    assert_eq!(HandshakeResponse::decode(&hello), Err(malformed("a caller's first message instead of an answer")));
+    assert_eq!(
+        HandshakeResponse::decode(&hello),
+        Err(malformed("a caller's first message instead of an answer"))
+    );
 }
 
 /// The text of a long refusal is truncated at a UTF-8 character boundary, so that it fits into a handshake message.
 #[test]
 fn a_long_refusal_is_cut() {
-    let rejection =
-        HandshakeRejection {
-            code: RejectionCode::CheckFailed, text: format!("x{}", "é".repeat(2_000)), known_start: None
-        };
+    let rejection = HandshakeRejection {
+        code: RejectionCode::CheckFailed,
+        text: format!("x{}", "é".repeat(2_000)),
+        known_start: None,
+    };
     let bytes = HandshakeResponse::Rejected(rejection.clone()).encode();
     let Ok(HandshakeResponse::Rejected(read)) = HandshakeResponse::decode(&bytes) else {
         panic!("a refusal is read back as one");
@@ -154,7 +163,10 @@ fn each_wrong_caller_is_refused_by_name() {
             Err((RejectionCode::WrongCluster, "the cluster token of another cluster")),
         ),
         (Hello { from: other_group, ..hello() }, Err((RejectionCode::WrongGroup, "serves group 0"))),
-        (Hello { to: NodeId::new(3), ..hello() }, Err((RejectionCode::WrongNode, "correct the address of n3"))),
+        (
+            Hello { to: NodeId::new(3), ..hello() },
+            Err((RejectionCode::WrongNode, "correct the address of n3")),
+        ),
         (Hello { from: itself, ..hello() }, Err((RejectionCode::WrongNode, "two nodes were given the same"))),
     ];
     for (hello, expected) in cases {

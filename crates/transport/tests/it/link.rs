@@ -6,7 +6,7 @@ use quorate_raft::types::ClusterId;
 use quorate_transport::{Identity, LinkEvent, SendError, TransportConfig};
 use tokio::net::TcpListener;
 
-use crate::support::{Event, Node, response, config, failed_with, frame, identity, until};
+use crate::support::{Event, Node, config, failed_with, frame, identity, response, until};
 
 #[tokio::test]
 async fn a_name_is_looked_up_until_one_of_its_addresses_answers() {

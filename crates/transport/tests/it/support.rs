@@ -10,9 +10,9 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    HandshakeResponse, Endpoint, Frame, Hello, Identity, Inbound, Lane, Link, LinkEvent, LinkStatus, Listener,
-    ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerError, SharedBootstrap, StorageIdentity, TransportConfig,
-    HandshakeAck,
+    Endpoint, Frame, HandshakeAck, HandshakeResponse, Hello, Identity, Inbound, Lane, Link, LinkEvent,
+    LinkStatus, Listener, ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerError, SharedBootstrap,
+    StorageIdentity, TransportConfig,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -68,7 +68,9 @@ impl Node {
             (1..=9).map(NodeId::new).map(|node| (node, 1_000 + u128::from(node.get()))).collect();
         let check_peer = move |node, storage: StorageIdentity, _| match known.get(&node) {
             None => Err(PeerError::UnknownNode),
-            Some(known) if *known != storage.incarnation => Err(PeerError::OtherIncarnation { known: *known }),
+            Some(known) if *known != storage.incarnation => {
+                Err(PeerError::OtherIncarnation { known: *known })
+            }
             Some(_) if !storage.start.follows(START) => Err(PeerError::StaleStart { known: START }),
             Some(_) => Ok(()),
         };

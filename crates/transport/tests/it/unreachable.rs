@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use quorate_transport::{Link, LinkEvent, TransportConfig};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Event, Node, response, config, failed_with, identity, soon};
+use crate::support::{Event, Node, config, failed_with, identity, response, soon};
 
 /// Connects node 1 to a fake node 2, and returns the fake's listener and connection.
 async fn connected() -> (Node, Link, TcpListener, TcpStream) {

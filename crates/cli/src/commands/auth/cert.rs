@@ -70,7 +70,8 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
             );
         }
         CertCommand::Client { name, dir, days } => {
-            let directory = issue(&CertificateAuthority::open(&dir)?, &Holder::Client(name), &[], days, &dir)?;
+            let directory =
+                issue(&CertificateAuthority::open(&dir)?, &Holder::Client(name), &[], days, &dir)?;
             output.line(&directory.display().to_string())?;
             note(&format!("next: export QUORATE_CERTS={}", directory.display()));
         }

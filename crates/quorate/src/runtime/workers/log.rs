@@ -10,10 +10,10 @@ use quorate_raft::entry::Entry;
 use quorate_raft::ready::Write;
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::apply::Applier;
-use quorate_replica::effect::{ProposalResponse, ApplyBatch, FetchPurpose};
+use quorate_replica::effect::{ApplyBatch, FetchPurpose, ProposalResponse};
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::PeerMessage;
 use quorate_replica::state_machine::StateMachine;
+use quorate_replica::wire::PeerMessage;
 use quorate_wal::{Content, Log, LogError, ReadPlan, RealDisk, SnapshotFile, SnapshotOptions, Spare};
 use tokio::sync::{mpsc, oneshot};
 

@@ -142,7 +142,8 @@ fn a_request_id_is_told_to_the_state_machine_only_if_a_caller_gave_it() {
         .zip(1..)
         .map(|(command, index)| entry(1, index, 0, Payload::Command(command.encode().unwrap())));
     applier.apply(ApplyBatch { entries: entries.collect(), waiters: vec![] });
-    let highest_seen: Vec<_> = applier.state().seen.iter().map(|context| context.request_id.clone()).collect();
+    let highest_seen: Vec<_> =
+        applier.state().seen.iter().map(|context| context.request_id.clone()).collect();
     assert_eq!(highest_seen, [Some(RequestId::Key(Bytes::from_static(b"k1"))), None, Some(given), None]);
     assert_eq!(applier.state().seen[0].actor.as_deref(), Some("ann"));
 }
@@ -279,8 +280,13 @@ fn two_binaries_that_word_a_refusal_differently_hold_the_same_state() {
     let (other_hash, other_bytes, other_answers) = refusals_of::<2>();
     assert_eq!(hash, other_hash, "the running hash mixes the kind of a refusal, not its words");
     assert_eq!(bytes, other_bytes, "a snapshot holds no words of a binary");
-    let highest_seen = |binary| vec![Err(ProposeError::Malformed(format!("the words of binary {binary}"))); 4];
-    assert_eq!((responses, other_answers), (highest_seen(1), highest_seen(2)), "each answers in its own words, also again");
+    let highest_seen =
+        |binary| vec![Err(ProposeError::Malformed(format!("the words of binary {binary}"))); 4];
+    assert_eq!(
+        (responses, other_answers),
+        (highest_seen(1), highest_seen(2)),
+        "each answers in its own words, also again"
+    );
 }
 
 #[test]

@@ -46,7 +46,8 @@ fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
 fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)]) {
     let (mut driver, checksums) = leader_with_two_marks(voters);
     for (from, index, same) in said {
-        let own = checksums.iter().find(|checksum| checksum.index.0 == *index).map_or(0, |checksum| checksum.hash);
+        let own =
+            checksums.iter().find(|checksum| checksum.index.0 == *index).map_or(0, |checksum| checksum.hash);
         driver.turn(vec![heard(*from, *index, if *same { own } else { own + 1 })]);
     }
     let seen: Vec<(u64, Vec<u64>, bool)> = driver
@@ -62,7 +63,10 @@ fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)
 #[test]
 fn state_marks_are_sent_at_most_once_in_a_tick_and_none_is_lost() {
     let indices = |driver: &mut SingleNode| -> Vec<Vec<u64>> {
-        sent_marks(driver).iter().map(|checksums| checksums.iter().map(|checksum| checksum.index.0).collect()).collect()
+        sent_marks(driver)
+            .iter()
+            .map(|checksums| checksums.iter().map(|checksum| checksum.index.0).collect())
+            .collect()
     };
     let mut driver = SingleNode::leader_of(3, |_| {});
     apply_commands(&mut driver, 3, 0, 3 * CHECKSUM_INTERVAL);
@@ -97,7 +101,10 @@ fn a_verdict_is_told_before_other_differences() {
     driver.turn(vec![heard(2, 128, 1)]);
     driver.diverged.clear();
     let checksums = [64, 128].map(|index| StateChecksum { index: Index(index), hash: 1 }).to_vec();
-    driver.turn(vec![Input::Received { from: NodeId::new(3), message: PeerMessage::StateChecksums { checksums } }]);
+    driver.turn(vec![Input::Received {
+        from: NodeId::new(3),
+        message: PeerMessage::StateChecksums { checksums },
+    }]);
     assert_eq!(driver.diverged, [(Index(128), vec![NodeId::new(2), NodeId::new(3)], true)]);
 }
 

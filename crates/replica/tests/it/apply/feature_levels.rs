@@ -7,7 +7,7 @@ use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::LevelTooNew;
 use quorate_raft::types::{EntryId, NodeId, Term};
-use quorate_replica::apply::{Applied, Applier};
+use quorate_replica::apply::{ApplyResult, Applier};
 use quorate_replica::effect::{ApplyBatch, Waiter};
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Ticket};
@@ -62,7 +62,7 @@ fn command() -> CommandEnvelope {
 }
 
 /// Creates an applier that understands feature levels up to `max_level`, and applies `commands` in one batch, each with a waiting caller.
-fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, Applied) {
+fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, ApplyResult) {
     let mut applier = Applier::new(Release(max_level.machine), max_level, SessionLimits::default());
     let bootstrap = Payload::Membership(Membership::of_voters([NodeId::new(1)]).into());
     let commands = commands.iter().map(|command| Payload::Command(command.encode().unwrap()));
@@ -82,7 +82,7 @@ fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, A
 }
 
 /// Decodes the feature level from the reply to each command. `None` for an answer without a level.
-fn levels(applied: &Applied) -> Vec<Option<u64>> {
+fn levels(applied: &ApplyResult) -> Vec<Option<u64>> {
     let level = |reply: &Bytes| reply[..].try_into().map(u64::from_le_bytes).ok();
     applied.responses.iter().map(|respond| respond.outcome.as_ref().ok().and_then(level)).collect()
 }

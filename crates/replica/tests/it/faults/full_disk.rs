@@ -8,14 +8,14 @@ use quorate_raft::ready::{Fact, Write};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, WriteNumber};
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::effect::{ProposalResponse, Effect};
+use quorate_replica::effect::{Effect, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
-use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::replica::Replica;
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::snapshots::{chunk, stored};
-use crate::support::single_node::{ME, PEER, respond, key, propose, raft};
+use crate::support::single_node::{ME, PEER, key, propose, raft, respond};
 
 /// A voter in a cluster of three. It has no real disk: the test decides whether each log write succeeds or finds the disk full.
 struct Node {

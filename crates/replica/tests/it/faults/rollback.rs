@@ -22,7 +22,10 @@ fn an_older_copy_takes_a_higher_number_once_it_is_durably_behind() {
 fn a_process_stops_when_a_peer_that_accepted_it_knows_a_newer_one() {
     let mut driver = SingleNode::new(3, |_| {});
     let refused = || vec![Input::StaleStart { peer: PEER, known: 6 }];
-    driver.turn(vec![Input::Connected { peer: PEER, start: 5 }, Input::Connected { peer: NodeId::new(3), start: 5 }]);
+    driver.turn(vec![
+        Input::Connected { peer: PEER, start: 5 },
+        Input::Connected { peer: NodeId::new(3), start: 5 },
+    ]);
     driver.turn(refused());
     driver.turn(refused());
     assert_eq!(driver.starts, [None]);

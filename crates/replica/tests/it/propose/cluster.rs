@@ -3,9 +3,9 @@
 
 use quorate_raft::types::NodeId;
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::support::cluster::{Cluster, Faults};
 

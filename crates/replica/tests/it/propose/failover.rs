@@ -2,8 +2,8 @@
 
 use quorate_raft::types::NodeId;
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::PeerMessage;
 use quorate_replica::request::RequestId;
+use quorate_replica::wire::PeerMessage;
 
 use crate::support::single_node::{PEER, SingleNode, heartbeat, propose, raft};
 

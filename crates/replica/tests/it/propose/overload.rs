@@ -6,13 +6,13 @@ use quorate_raft::raft::Raft;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::NodeId;
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::effect::{ProposalResponse, Effect};
+use quorate_replica::effect::{Effect, ProposalResponse};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Now};
-use quorate_replica::wire::ForwardResponse;
 use quorate_replica::replica::Replica;
+use quorate_replica::wire::ForwardResponse;
 
-use crate::support::single_node::{ME, PEER, SingleNode, respond, heartbeat, key, propose, raft};
+use crate::support::single_node::{ME, PEER, SingleNode, heartbeat, key, propose, raft, respond};
 
 /// An overloaded leader refuses a local proposal in the same turn, and does not keep the proposal as pending.
 #[test]

@@ -11,11 +11,13 @@ use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::apply::applier::envelope;
-use crate::support::single_node::{ME, PEER, SingleNode, respond, proposal_response, heartbeat, heartbeat_response, key, propose, raft};
+use crate::support::single_node::{
+    ME, PEER, SingleNode, heartbeat, heartbeat_response, key, proposal_response, propose, raft, respond,
+};
 
 #[test]
 fn what_can_never_be_applied_is_refused_at_once() {
@@ -119,7 +121,11 @@ fn a_proposal_that_was_sent_ends_as_unknown_when_its_time_is_over() {
     let sent = driver.forwarded();
     driver.turn(vec![respond(PEER, sent[0].1, ForwardResponse::Overloaded)]);
     driver.tick(1_000);
-    assert_eq!(driver.outcomes(), [(1, Err(ProposeError::TimedOut))], "a copy of the message may be under way");
+    assert_eq!(
+        driver.outcomes(),
+        [(1, Err(ProposeError::TimedOut))],
+        "a copy of the message may be under way"
+    );
 }
 
 /// A new leader overwrites the entry of a proposal on this node. Another node may still hold that entry, and may commit it in a later term.
@@ -251,7 +257,9 @@ fn a_reply_that_is_too_large_to_travel_is_told_as_applied() {
         PeerMessage::ForwardResponses { mut responses } => responses.pop(),
         _ => None,
     });
-    let Some((Ticket(8), ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), .. }))) = highest_seen else {
+    let Some((Ticket(8), ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), .. }))) =
+        highest_seen
+    else {
         panic!("{highest_seen:?}");
     };
     assert_eq!(error.applied(), WasApplied::Yes);
@@ -306,7 +314,8 @@ fn a_leader_whose_applier_is_behind_refuses_proposals() {
     assert_eq!(driver.outcomes(), [(4, Err(ProposeError::Overloaded))]);
     let proposals = vec![(Ticket(8), envelope(key(), 1).encode().unwrap(), false)];
     driver.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
-    let overloaded = PeerMessage::ForwardResponses { responses: vec![(Ticket(8), ForwardResponse::Overloaded)] };
+    let overloaded =
+        PeerMessage::ForwardResponses { responses: vec![(Ticket(8), ForwardResponse::Overloaded)] };
     assert_eq!(driver.sent, [(PEER, overloaded)]);
     driver.apply();
     assert_eq!(driver.outcomes(), [(1, Ok(1)), (2, Ok(1)), (3, Ok(1))]);

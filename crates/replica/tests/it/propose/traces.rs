@@ -4,12 +4,12 @@ use bytes::Bytes;
 use quorate_raft::message::Message;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::effect::ProposalResponse;
-use quorate_replica::trace::{LeaderTrace, Step, StepKind};
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::ForwardResponse;
 use quorate_replica::request::CommandEnvelope;
+use quorate_replica::trace::{LeaderTrace, Step, StepKind};
+use quorate_replica::wire::ForwardResponse;
 
-use crate::support::single_node::{ME, PEER, SingleNode, respond, key, propose, raft};
+use crate::support::single_node::{ME, PEER, SingleNode, key, propose, raft, respond};
 
 #[test]
 fn the_leader_tells_each_step_of_a_proposal() {
@@ -37,11 +37,11 @@ fn a_follower_joins_its_steps_with_those_of_the_leader() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![propose(1, key(), 5, true)]);
     let (_, ticket, _) = driver.forwarded().remove(0);
-    let step = Step { node: PEER, at_us: 3, what: StepKind::Committed };
+    let step = Step { node: PEER, at_us: 3, kind: StepKind::Committed };
     let outcome = Ok(Bytes::new());
     let by_leader = ProposalResponse { outcome: outcome.clone(), trace: Some(vec![step.clone()]) };
     driver.turn(vec![respond(PEER, ticket, ForwardResponse::Proposal(by_leader))]);
-    let own = |what| Step { node: ME, at_us: 0, what };
+    let own = |kind| Step { node: ME, at_us: 0, kind };
     let trace = vec![own(StepKind::Accepted), own(StepKind::Forwarded { leader: PEER }), step];
     assert_eq!(driver.responses, [(Ticket(1), ProposalResponse { outcome, trace: Some(trace) })]);
 }
@@ -61,7 +61,9 @@ fn the_leader_follows_a_proposal_with_a_trace_context_until_all_nodes_have_its_e
     driver.apply();
     assert_eq!((driver.responses.len(), driver.traces.len()), (2, 0), "answered, and one node is missing");
     driver.turn(vec![acknowledge(NodeId::new(3))]);
-    let [LeaderTrace { traceparent, baggage, trace }] = &driver.traces[..] else { panic!("{:?}", driver.traces) };
+    let [LeaderTrace { traceparent, baggage, trace }] = &driver.traces[..] else {
+        panic!("{:?}", driver.traces)
+    };
     assert_eq!((Some(traceparent), baggage), (traced.trace.as_ref(), &traced.baggage));
     let last = trace.steps.iter().map(|step| &step.kind).skip(4).collect::<Vec<_>>();
     let late = StepKind::Acknowledged { by: NodeId::new(3) };

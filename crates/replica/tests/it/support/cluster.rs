@@ -13,17 +13,17 @@ use quorate_raft::ready::{Durable, Write};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::NodeId;
 use quorate_replica::apply::Applier;
-use quorate_replica::config::ReplicaConfig;
 use quorate_replica::apply::Divergence;
+use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{ApplyBatch, Effect, ProposeResult};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::input::{Input, Now, Ticket};
-use quorate_replica::wire;
-use quorate_replica::wire::PeerMessage;
 use quorate_replica::replica::Replica;
 use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
+use quorate_replica::wire;
+use quorate_replica::wire::PeerMessage;
 
 use crate::support::rng::Rng;
 
@@ -523,7 +523,8 @@ impl Clients {
         let gone: Vec<Ticket> =
             self.open.iter().filter(|(_, asked)| asked.node == node).map(|(ticket, _)| *ticket).collect();
         for ticket in gone {
-            if let Some(Call { what: CallKind::Add { command, keyed: true }, .. }) = self.open.remove(&ticket) {
+            if let Some(Call { what: CallKind::Add { command, keyed: true }, .. }) = self.open.remove(&ticket)
+            {
                 self.again.push(command);
             }
         }
@@ -535,7 +536,9 @@ impl Clients {
     /// - For a command without a request key, the position is higher than any position returned before the call began.
     fn on_answer(&mut self, ticket: Ticket, outcome: ProposeResult) {
         let asked = self.open.remove(&ticket).expect("each call is answered once");
-        let CallKind::Add { command, keyed } = asked.what else { panic!("a read is not answered as a proposal") };
+        let CallKind::Add { command, keyed } = asked.what else {
+            panic!("a read is not answered as a proposal")
+        };
         let error = match outcome {
             Ok(reply) => {
                 let place = u64::from_le_bytes(reply[..].try_into().unwrap());

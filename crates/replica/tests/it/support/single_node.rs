@@ -9,18 +9,18 @@ use quorate_raft::raft::Raft;
 use quorate_raft::ready::{Durable, Fact};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::apply::Applier;
 use quorate_replica::admin::AdminResult;
-use quorate_replica::config::ReplicaConfig;
+use quorate_replica::apply::Applier;
 use quorate_replica::apply::Divergence;
-use quorate_replica::effect::{ProposalResponse, ApplyBatch, Effect, FetchPurpose};
+use quorate_replica::config::ReplicaConfig;
+use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
-use quorate_replica::trace::LeaderTrace;
 use quorate_replica::input::{Input, Now, Ticket};
-use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::RequestId;
 use quorate_replica::session::SessionLimits;
+use quorate_replica::trace::LeaderTrace;
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::apply::applier::{Tally, envelope};
 

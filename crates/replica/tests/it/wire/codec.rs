@@ -7,17 +7,17 @@ use quorate_raft::membership::{Change, ClusterRefusal};
 use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::admin::{ClusterError, AdminRequest};
-use quorate_replica::wire::MAX_ENVELOPE_BYTES;
+use quorate_replica::admin::{AdminRequest, ClusterError};
 use quorate_replica::apply::StateChecksum;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::ProposeError;
-use quorate_replica::trace::{Step, StepKind};
 use quorate_replica::input::Ticket;
-use quorate_replica::wire;
-use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::Codec;
+use quorate_replica::trace::{Step, StepKind};
+use quorate_replica::wire;
+use quorate_replica::wire::MAX_ENVELOPE_BYTES;
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::support::single_node::heartbeat;
 
@@ -88,11 +88,15 @@ fn responses() -> Vec<ForwardResponse> {
         ForwardResponse::NotLeader,
         ForwardResponse::Overloaded,
         ForwardResponse::ReadIndex { index: Index(0), time_ms: u64::MAX },
-        ForwardResponse::Proposal(ProposalResponse { outcome: Ok(Bytes::from_static(b"yes")), trace: Some(steps) }),
+        ForwardResponse::Proposal(ProposalResponse {
+            outcome: Ok(Bytes::from_static(b"yes")),
+            trace: Some(steps),
+        }),
         ForwardResponse::Proposal(ProposalResponse { outcome: Ok(Bytes::new()), trace: Some(vec![]) }),
     ];
-    responses
-        .extend(errors.map(|error| ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })));
+    responses.extend(
+        errors.map(|error| ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })),
+    );
     responses
 }
 

@@ -6,10 +6,12 @@ use quorate_raft::message::{Envelope, Message};
 use quorate_raft::types::{Index, NodeId, Term};
 use quorate_replica::apply::StateChecksum;
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::wire::PeerMessage;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
+use quorate_replica::wire::PeerMessage;
 
-use crate::support::single_node::{ME, PEER, SingleNode, respond, proposal_response, heartbeat, key, propose, raft};
+use crate::support::single_node::{
+    ME, PEER, SingleNode, heartbeat, key, proposal_response, propose, raft, respond,
+};
 
 fn refused(driver: &mut SingleNode, message: &PeerMessage) {
     let (last, highest_seen) = (driver.replica.raft().last(), driver.ignored.len());
@@ -45,7 +47,11 @@ fn a_forwarded_command_passes_the_checks_of_a_callers() {
     let proposals = vec![(Ticket(2), opens.encode().expect("its fields are short"), false)];
     let last = driver.replica.raft().last().index;
     driver.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
-    assert_eq!(driver.replica.raft().last().index, last.next(), "a node opens its session through the leader");
+    assert_eq!(
+        driver.replica.raft().last().index,
+        last.next(),
+        "a node opens its session through the leader"
+    );
 }
 
 #[test]
@@ -53,7 +59,9 @@ fn state_marks_of_indices_without_a_mark_are_refused() {
     let mut driver = SingleNode::follower(|_| {});
     let checksum = |index| StateChecksum { index: Index(index), hash: 1 };
     let many = (1..2_000).map(|number| checksum(64 * number)).collect();
-    for checksums in [vec![checksum(65)], vec![checksum(128), checksum(64)], vec![checksum(64), checksum(64)], many] {
+    for checksums in
+        [vec![checksum(65)], vec![checksum(128), checksum(64)], vec![checksum(64), checksum(64)], many]
+    {
         refused(&mut driver, &PeerMessage::StateChecksums { checksums });
     }
 }

@@ -29,7 +29,7 @@ impl Registry {
         let signed = Some(Signed { proposal: signed, public_key });
         let Statement { by, mut proposal, .. } = statement;
         proposal.roles = Some(self.principals.roles(&by, &proposal.machine));
-        let context = &Context { actor: Some(by), ..context.clone() };
+        let context = &context.clone().with_actor(Some(by));
         let stamp = |_| Stamp::with(context, Extra { signed: signed.map(Box::new), ..Extra::default() });
         self.propose(context, proposal, stamp, meter)
     }

@@ -119,7 +119,7 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
     let mut buffer = Vec::new();
     loop {
         read_record(source, &mut buffer)?;
-        if restoring.take(&buffer).map_err(|error| damaged(&error.what))? {
+        if restoring.take(&buffer).map_err(|error| damaged(&error.to_string()))? {
             let mut registry = restoring.registry;
             let instances = registry.machines.values().flat_map(|machine| {
                 let instances = machine.instances.iter();

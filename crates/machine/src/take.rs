@@ -61,7 +61,7 @@ impl Registry {
         };
         let committed = self.go(context, &name, &id, (event, step), Stamp::new(context, take.data), meter);
         let machine = &self.machines[&name];
-        let instance = machine.instances.get(id.as_str()).expect("it has just moved");
+        let instance = machine.instances.get(&*id).expect("it has just moved");
         let values = fields::to_json(machine.definition_of(instance).context(), &instance.context);
         let context = serde_json::Value::Object(values).to_string();
         // Leave a large context out of the reply. Replies are cached for retries, and a large reply would evict other replies early.

@@ -170,7 +170,7 @@ pub(crate) fn exactly<const N: usize>(bytes: &[u8], what: &str) -> Result<[u8; N
 }
 
 pub(crate) fn fail(what: impl Into<String>) -> DecodeError {
-    DecodeError { what: what.into() }
+    DecodeError::new(what)
 }
 
 fn varint_len(value: u64) -> usize {

@@ -38,7 +38,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Codec for Json<T> {
     }
 
     fn decode(bytes: &Bytes) -> Result<Json<T>, DecodeError> {
-        serde_json::from_slice(bytes).map(Json).map_err(|error| DecodeError { what: error.to_string() })
+        serde_json::from_slice(bytes).map(Json).map_err(|error| DecodeError::new(error.to_string()))
     }
 }
 
@@ -67,6 +67,6 @@ mod tests {
         assert_eq!(Json::decode(&bytes.clone().into()), Ok(order));
         bytes.push(b'x');
         let refused = Json::<Order>::decode(&bytes.into()).expect_err("bytes are left over");
-        assert!(refused.what.contains("trailing characters"), "{refused}");
+        assert!(refused.to_string().contains("trailing characters"), "{refused}");
     }
 }

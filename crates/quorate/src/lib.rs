@@ -61,7 +61,7 @@ pub use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 pub use quorate_replica::admin::ClusterError;
 pub use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
-pub use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
+pub use quorate_replica::state_machine::{BoxError, Codec, Context, DecodeError, Snapshot, StateMachine};
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};
 pub use quorate_transport::bind_listener;

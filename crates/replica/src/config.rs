@@ -69,6 +69,13 @@ pub struct ReplicaConfig {
     pub max_traces_len: usize,
 }
 
+/// A setting in [`ReplicaConfig`] is zero but must be positive.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{setting} must be greater than 0")]
+pub struct ReplicaConfigError {
+    setting: &'static str,
+}
+
 impl ReplicaConfig {
     /// The default settings, for ticks of about a millisecond.
     pub fn new(session: u128, seed: u64) -> ReplicaConfig {
@@ -107,7 +114,7 @@ impl ReplicaConfig {
     ///
     /// # Errors
     /// The name of the first invalid setting, and its range.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), ReplicaConfigError> {
         let positive = [
             ("session", self.session != 0),
             ("max_command_bytes", self.max_command_bytes > 0),
@@ -135,7 +142,7 @@ impl ReplicaConfig {
             ("snapshot_pin_ticks", self.snapshot_pin_ticks > 0),
         ];
         match positive.iter().find(|(_, holds)| !holds) {
-            Some((name, _)) => Err(format!("{name} must be greater than 0")),
+            Some(&(setting, _)) => Err(ReplicaConfigError { setting }),
             None => Ok(()),
         }
     }

@@ -1,69 +1,84 @@
-//! The errors of proposals and reads.
+//! Errors of proposals and reads.
 
 use quorate_raft::types::NodeId;
 
-/// Whether a failed call may have taken effect. The commit status tells the caller whether a retry is safe.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+/// Whether a failed request took effect, which determines whether it is safe to retry.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub enum WasApplied {
-    /// The call has not taken effect and never will: a retry is safe.
+    /// It did not and never will. Retrying is safe.
     No,
-    /// The call may have taken effect, or may do so later: retry with the same request id only.
+    /// It may have, or still may. Retry only with the same request id.
     Unknown,
-    /// The call has taken effect.
+    /// It did.
     Yes,
 }
 
-/// The reason why a proposal has no reply of the state machine.
+/// Why a proposal returned no reply.
+///
+/// # Examples
+///
+/// Use [`applied`](Self::applied) rather than the variant to decide whether a retry is safe:
+///
+/// ```
+/// # mod quorate { pub use quorate_replica::error::*; }
+/// use quorate::{ProposeError, WasApplied};
+///
+/// fn is_safe_to_retry(error: &ProposeError, has_request_id: bool) -> bool {
+///     has_request_id || error.applied() == WasApplied::No
+/// }
+///
+/// assert!(is_safe_to_retry(&ProposeError::Overloaded, false));
+/// assert!(!is_safe_to_retry(&ProposeError::TimedOut, false));
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ProposeError {
-    /// No leader is known, or it was not reached in time. The proposal was never sent. Retry.
+    /// No leader was found in time, so the proposal was never sent. Retry.
     #[error("no leader is known: the proposal was not accepted")]
     NoLeader {
         /// The last known leader.
         leader: Option<NodeId>,
     },
-    /// A queue or a limit is full. Retry later.
+    /// A queue is full. Retry after a delay.
     #[error("overloaded: the proposal was not accepted")]
     Overloaded,
-    /// The disk of this node is full. Ask another node.
-    #[error("the disk of this node is full: the proposal was not accepted")]
+    /// This node's disk is full. Try another node.
+    #[error("this node's disk is full: the proposal was not accepted")]
     DiskFull,
-    /// This node was removed from the cluster and does not reach the leader. Ask another node.
+    /// This node was removed from the cluster. Try another node.
     #[error("this node was removed from the cluster: the proposal was not accepted")]
     Removed,
-    /// The command is above the size limit.
-    #[error("the command has {bytes} bytes, the limit is {max_bytes}")]
+    /// The command exceeds the size limit.
+    #[error("the command is {bytes} bytes, the limit is {max_bytes}")]
     TooLarge {
-        /// The size of the command, in bytes.
+        /// The size of the encoded command.
         bytes: usize,
-        /// The largest allowed size of a command, in bytes.
+        /// The limit.
         max_bytes: usize,
     },
-    /// The proposal was sent and not answered in time. It may still be committed. Retry with the same request id.
-    #[error("no answer in time: the outcome is unknown")]
+    /// The proposal was sent but timed out. It may still commit; retry with the same request id.
+    #[error("timed out: the outcome is unknown")]
     TimedOut,
-    /// The request may have been applied before, and its answer evicted from the session tables. From now on the request is never applied.
-    #[error(
-        "the answer to this request is no longer kept: it may have been applied before and is not applied now"
-    )]
+    /// The request id is too old to deduplicate. An earlier attempt may have been applied; this and
+    /// later attempts are not.
+    #[error("the request id has expired: an earlier attempt may have been applied, this one was not")]
     RequestIdExpired,
-    /// The session was never opened, or the cluster has closed it. An earlier attempt may have been applied.
+    /// The session was never opened, or has expired. An earlier attempt may have been applied.
     #[error("the session is not open or has expired")]
     SessionUnknown,
-    /// The request id was used for another command.
-    #[error("this request id was used before with another command")]
+    /// The request id was already used for a different command.
+    #[error("the request id was already used for a different command")]
     IdempotencyConflict,
-    /// The command is invalid and changes nothing. Either it does not decode, or [`StateMachine::check`](crate::state_machine::StateMachine::check)
-    /// refuses it, or all nodes skip its entry because `apply` panicked.
-    ///
-    /// The string gives the reason. It is not part of the replicated state.
-    #[error("the command is not valid: {0}")]
+    /// The command failed to decode, failed
+    /// [`StateMachine::check`](crate::state_machine::StateMachine::check), or its entry was skipped by
+    /// an operator. The message is for humans and may differ between nodes.
+    #[error("invalid command: {0}")]
     Malformed(String),
-    /// The command was applied, but this node cannot deliver the reply: it does not decode, because the nodes run different versions, or it is
-    /// too large to be sent from the leader to this node. Do not retry without a request id.
+    /// The command was applied, but its reply failed to decode on this node or was too large to send
+    /// from the leader. Do not retry without a request id.
     #[error("the proposal was applied, but this node cannot return its reply: {0}")]
     ReplyMalformed(String),
-    /// The node is stopping or has failed.
+    /// The node is shutting down or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]
     Stopped {
         /// Whether the proposal may have reached the log.
@@ -72,7 +87,7 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
-    /// Whether the failed proposal may have taken effect.
+    /// Returns whether the proposal may have taken effect.
     pub fn applied(&self) -> WasApplied {
         match self {
             ProposeError::NoLeader { .. }
@@ -92,28 +107,29 @@ impl ProposeError {
     }
 }
 
-/// The reason why a linearizable read was refused. A read changes nothing, so a retry is always safe.
+/// Why a linearizable read failed. Reads are always safe to retry.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReadError {
-    /// No leader is known.
+    /// No leader was found in time.
     #[error("no leader is known")]
     NoLeader {
         /// The last known leader.
         leader: Option<NodeId>,
     },
-    /// Too many reads are waiting.
-    #[error("overloaded: too many reads are waiting")]
+    /// Too many reads are pending.
+    #[error("overloaded: too many pending reads")]
     Overloaded,
-    /// The disk of this node is full, so it does not receive the entries that the read must see. Ask another node.
-    #[error("the disk of this node is full: it does not receive the entries that the read must see")]
+    /// This node's disk is full, so it cannot catch up to the read index. Try another node.
+    #[error("this node's disk is full: it cannot catch up to serve the read")]
     DiskFull,
-    /// This node was removed from the cluster, so it does not receive new entries. Ask another node.
-    #[error("this node was removed from the cluster: its state is outdated")]
+    /// This node was removed from the cluster. Try another node.
+    #[error("this node was removed from the cluster: its state is stale")]
     Removed,
-    /// The leader was not confirmed by a quorum in time.
-    #[error("no quorum answered in time")]
+    /// A quorum did not confirm the leader in time.
+    #[error("timed out waiting for a quorum")]
     TimedOut,
-    /// The node is stopping or has failed.
+    /// The node is shutting down or has failed.
     #[error("the node has stopped")]
     Stopped,
 }

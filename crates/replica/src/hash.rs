@@ -4,12 +4,12 @@
 //! in only one 64-bit word never collide; other inputs collide with a probability of about 2^-64. The hash is not cryptographic. By constructing a
 //! collision, an attacker gets the stored answer to an earlier request with the same request id.
 
-/// Mixes `word` into `state`. This is the finaliser of SplitMix64 (Steele, Lea and Flood, 2014).
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+
+/// Mixes `word` into `state` with one step of SplitMix64.
 pub(crate) fn mix(state: u64, word: u64) -> u64 {
-    let mut z = (state.rotate_left(17) ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    SplitMix64::seed_from_u64(state.rotate_left(17) ^ word).next_u64()
 }
 
 /// Mixes `bytes` and their length into `state`, in words of eight bytes in little-endian order. The result is the same on every machine.

@@ -12,7 +12,7 @@
 //! Start with [`input`] and [`effect`], then read [`replica`] for the shape of a turn.
 //! `docs/life-of-a-proposal.md` follows one proposal through the code.
 
-#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 
 // The interface to the application.
 pub mod error;

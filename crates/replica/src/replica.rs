@@ -5,6 +5,7 @@
 //! applier. So all inputs of a turn share one write, one message to each peer and one batch for the applier.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 
 use quorate_raft::entry::Entry;
 use quorate_raft::level::Level;
@@ -91,6 +92,12 @@ pub struct Replica {
     pub(crate) admin_requests: PendingRequests<AdminCall>,
     pub(crate) effects: Vec<Effect>,
     pub(crate) metrics: ReplicaMetrics,
+}
+
+impl fmt::Debug for Replica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica").field("status", &self.status()).finish_non_exhaustive()
+    }
 }
 
 impl Replica {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 /// The id that makes a proposal exactly-once: a repeated proposal with the same id gets the first answer.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RequestId {
     /// A request of a session. The session must be open.
     Session {
@@ -22,7 +22,7 @@ pub enum RequestId {
 ///
 /// The application chooses the numbers, for example a hash of the caller's name. The default, 0, is shared by anonymous callers and the nodes. All
 /// attempts of a request must carry the same id. Eviction takes time linear in the number of principals, so use at most a few thousand.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct PrincipalId(pub u64);
 
 /// The kind of a command.

@@ -1,4 +1,4 @@
-//! The interface that an application implements: a state, and commands that change it in the order of the log.
+//! The traits an application implements: [`StateMachine`] and [`Codec`].
 
 use std::io;
 
@@ -7,115 +7,236 @@ use quorate_raft::types::EntryId;
 
 use crate::request::RequestId;
 
-/// The replicated state machine. `apply` must depend only on its arguments and on the state: no clock, no randomness, no hash map order, no I/O
-/// that influences the result. If `apply` meets an error that other nodes may not have, it must panic: then the node stops.
+/// A deterministic state machine that Quorate replicates.
+///
+/// Every node applies the same commands in the same order, so [`apply`](Self::apply) must depend
+/// only on the state and its arguments: no clocks, randomness, hash map iteration order or I/O.
+/// If it hits an error that other nodes may not hit, it must panic, which stops the node.
+///
+/// # Examples
+///
+/// A state machine is plain synchronous code, so it can be tested without a cluster:
+///
+/// ```
+/// # mod quorate { pub use quorate_replica::state_machine::*; pub use quorate_raft::types::EntryId; }
+/// use std::io;
+/// use quorate::{Context, EntryId, Snapshot, StateMachine};
+///
+/// struct Counter(u64);
+///
+/// impl StateMachine for Counter {
+///     type Command = u64;
+///     type Reply = u64;
+///
+///     fn apply(&mut self, _: &Context, amount: u64) -> u64 {
+///         self.0 = self.0.saturating_add(amount);
+///         self.0
+///     }
+///
+///     fn snapshot(&self, _level: u16) -> Snapshot {
+///         let total = self.0;
+///         Box::new(move |out| out.write_all(&total.to_le_bytes()))
+///     }
+///
+///     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+///         let mut bytes = [0; 8];
+///         source.read_exact(&mut bytes)?;
+///         self.0 = u64::from_le_bytes(bytes);
+///         Ok(())
+///     }
+/// }
+///
+/// let context = Context::new(EntryId::new(1, 1), 1_700_000_000_000);
+/// let mut counter = Counter(0);
+/// assert_eq!(counter.apply(&context, 5), 5);
+///
+/// let mut saved = Vec::new();
+/// counter.snapshot(context.level)(&mut saved)?;
+/// let mut restored = Counter(0);
+/// restored.restore(&mut saved.as_slice())?;
+/// assert_eq!(restored.0, 5);
+/// # Ok::<(), io::Error>(())
+/// ```
 pub trait StateMachine: Send + 'static {
-    /// The type of the commands that clients propose and that `apply` receives.
+    /// What clients propose.
     type Command: Codec;
-    /// The type of answers to commands.
+    /// What applying a command returns to its proposer.
     type Reply: Codec;
 
-    /// The highest feature level that this binary understands, at least 1.
+    /// Returns the highest feature level this binary supports, at least 1.
     ///
-    /// If a new release changes how `apply` treats a command, raise this number by one. Keep the old behaviour while [`Context::level`] is below the
-    /// new number. The old and the new release can then run in the same cluster.
+    /// Increment it in each release that changes what `apply` does, and keep the old behaviour while
+    /// [`Context::level`] is below the new value. Both releases can then run in one cluster.
     fn max_feature_level(&self) -> u16 {
         MIN_FEATURE_LEVEL
     }
 
-    /// Checks a command before it enters the log, on the node that receives the proposal. An error refuses the proposal
-    /// ([`ProposeError::Malformed`](crate::error::ProposeError::Malformed)), and nothing has happened.
+    /// Validates a command on the node that receives it, before it enters the log.
     ///
-    /// Refuse here each command that `apply` cannot handle. The check does not see the state, because the state may have changed when the command
-    /// is applied. If a command is not possible in the present state, `apply` rejects it in its reply. `apply` must not rely on this check alone:
-    /// a node of an older release may have let the command into the log.
+    /// Use this to keep out commands that `apply` cannot handle. It has no access to the state, which
+    /// may change before the command is applied; report such failures in the reply instead. `apply`
+    /// must not rely on this check alone, since an older release may have admitted the command.
     ///
     /// # Errors
-    /// The reason, for the caller.
-    fn check(_command: &Self::Command) -> Result<(), String> {
+    ///
+    /// The proposal fails with [`ProposeError::Malformed`](crate::error::ProposeError::Malformed),
+    /// which carries the error's message.
+    fn check(_command: &Self::Command) -> Result<(), BoxError> {
         Ok(())
     }
 
-    /// Applies one command. Called once for each committed command, in log order, on every node.
+    /// Applies a committed command. Called once per command, in log order, on every node.
     ///
     /// # Panics
-    /// A panic stops the node. It also stops every other node that applies the same command, at every start, because the entry stays in the log.
-    /// The error of the node names the entry. There are two ways to continue: a binary whose `apply` handles the command, or
-    /// `NodeBuilder::skip_entry` on all nodes.
+    ///
+    /// A panic stops the node. Because the entry stays in the log, it also stops every other node,
+    /// and does so again after each restart. The node's error names the entry. To recover, deploy a
+    /// binary that handles the command, or call `NodeBuilder::skip_entry` on all nodes.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Reply;
 
-    /// The time at which [`wake`](Self::wake) must be called: that of the earliest timer, in milliseconds since 1970 by the clock of the log
-    /// ([`Context::timestamp_ms`]). It must depend only on the state, and be fast, because it is called after each batch.
+    /// Returns when the earliest timer is due, in milliseconds since the Unix epoch on the log's clock
+    /// ([`Context::timestamp_ms`]).
+    ///
+    /// It must depend only on the state. It is called after every batch, so keep it cheap.
     fn wake_at_ms(&self) -> Option<u64> {
         None
     }
 
-    /// Called when the time of [`wake_at_ms`](Self::wake_at_ms) has come: `context.timestamp_ms` is not before it. Every node calls it at the same
-    /// entry of the log, and the rules of [`apply`](Self::apply) hold here too. Handle the timer and remove it. If `wake_at_ms` still returns a time
-    /// that has passed, the next call follows a moment later, so that much work can be done in parts.
+    /// Fires the timer reported by [`wake_at_ms`](Self::wake_at_ms).
     ///
-    /// A timer never fires early by the clock of the log, which follows the wall clocks of a quorum. If those clocks jump forward, so does the
-    /// log (`docs/library.md`, "Timers"). A timer fires late if there is no leader at its time.
+    /// Every node calls this at the same log entry, and the rules of [`apply`](Self::apply) hold. If
+    /// `wake_at_ms` is still in the past afterwards, another call follows shortly, so a large backlog
+    /// can be processed in parts.
+    ///
+    /// A timer never fires early on the log's clock, which follows the wall clocks of a quorum and
+    /// jumps forward if they do. It fires late if the cluster has no leader when it is due.
     ///
     /// # Panics
-    /// A panic stops every node, at every start, until all nodes run a binary whose `wake` does not panic. The entry cannot be skipped, because the
-    /// timer would still be due.
+    ///
+    /// A panic stops every node until all run a fixed binary. The entry cannot be skipped, because
+    /// the timer would still be due.
     fn wake(&mut self, _context: &Context) {}
 
-    /// Returns a consistent copy or view of the state. Another thread saves this snapshot to disk while `apply` continues.
+    /// Captures the current state. Another thread calls the result while `apply` continues.
     ///
-    /// `level` is the feature level of the cluster. While it is lower than [`max_feature_level`](Self::max_feature_level), members that run an older
-    /// release may get this snapshot. So use a format that a binary of feature level `level` can read.
+    /// `level` is the cluster's feature level. Older members may receive this snapshot, so write a
+    /// format that a binary at that level can read.
     fn snapshot(&self, level: u16) -> Snapshot;
 
-    /// Replaces the state by one that `snapshot` wrote.
+    /// Replaces the state with one written by [`snapshot`](Self::snapshot). It must read `source` to
+    /// the end.
     ///
     /// # Errors
-    /// If the source cannot be read or does not hold a state. The kind [`io::ErrorKind::Unsupported`] means that a newer binary wrote the state.
+    ///
+    /// Fails if `source` cannot be read or is invalid. Return [`io::ErrorKind::Unsupported`] if a
+    /// newer binary wrote it.
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()>;
 }
 
-/// Writes the state as it was when `snapshot` was called.
+/// Any error. Strings convert to it with `.into()`.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Writes the state as it was when [`StateMachine::snapshot`] was called.
 pub type Snapshot = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
-/// Information about the current entry, which `apply` gets together with the command.
+/// Metadata of the entry being applied. It is the same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Context {
-    /// Term and index of the entry.
+    /// The entry's term and index.
     pub entry: EntryId,
-    /// The leader's wall clock when it appended the entry, in milliseconds since 1970. Never falls along the log.
+    /// When the leader appended the entry, in milliseconds since the Unix epoch. Never decreases.
     pub timestamp_ms: u64,
-    /// The user or system that sent the proposal, if the proposal names it.
+    /// The user or system named by the proposal.
     pub actor: Option<String>,
-    /// The request id that the caller gave. `None` if the caller gave no id, even if a node generated an id for the proposal.
+    /// The request id supplied by the caller. Ids that a node generated are not exposed.
     pub request_id: Option<RequestId>,
-    /// The feature level of the cluster at this entry, equal on all nodes. It rises when all members understand a higher one, and never falls.
+    /// The cluster's feature level. It rises once all members support a higher one, and never falls.
     pub level: u16,
+}
+
+impl Context {
+    /// Creates a context at feature level 1, without actor or request id, for calling
+    /// [`StateMachine::apply`] directly, such as in tests.
+    pub fn new(entry: EntryId, timestamp_ms: u64) -> Context {
+        Context { entry, timestamp_ms, actor: None, request_id: None, level: MIN_FEATURE_LEVEL }
+    }
+
+    /// Sets the actor.
+    #[must_use]
+    pub fn with_actor(self, actor: impl Into<Option<String>>) -> Context {
+        Context { actor: actor.into(), ..self }
+    }
+
+    /// Sets the request id.
+    #[must_use]
+    pub fn with_request_id(self, request_id: impl Into<Option<RequestId>>) -> Context {
+        Context { request_id: request_id.into(), ..self }
+    }
+
+    /// Sets the feature level.
+    #[must_use]
+    pub fn with_level(self, level: u16) -> Context {
+        Context { level, ..self }
+    }
 }
 
 /// The feature level of a new cluster.
 pub const MIN_FEATURE_LEVEL: u16 = 1;
 
-/// The encoding of commands and replies. Applications can implement it without a serialization framework.
+/// The binary encoding of commands and replies.
+///
+/// It is implemented for `()`, `u64`, `String`, `Vec<u8>` and [`Bytes`]. For serde types, see
+/// `quorate::Json`.
+///
+/// # Examples
+///
+/// ```
+/// # mod quorate { pub use quorate_replica::state_machine::*; pub use bytes::Bytes; }
+/// use quorate::{Bytes, Codec, DecodeError};
+///
+/// #[derive(PartialEq, Debug)]
+/// enum Switch { Off, On }
+///
+/// impl Codec for Switch {
+///     fn encode(&self, out: &mut Vec<u8>) {
+///         out.push(u8::from(*self == Switch::On));
+///     }
+///
+///     fn decode(bytes: &Bytes) -> Result<Switch, DecodeError> {
+///         match bytes[..] {
+///             [0] => Ok(Switch::Off),
+///             [1] => Ok(Switch::On),
+///             _ => Err(DecodeError::new("expected one byte, 0 or 1")),
+///         }
+///     }
+/// }
+///
+/// let mut bytes = Vec::new();
+/// Switch::On.encode(&mut bytes);
+/// assert_eq!(Switch::decode(&bytes.into()), Ok(Switch::On));
+/// ```
 pub trait Codec: Sized + Send + 'static {
-    /// Appends the value to `out`.
+    /// Appends the encoded value to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Decodes a value that fills all of `bytes`. Copy the data that your state machine stores. `bytes` is part of a larger buffer
-    /// with other log entries, and a stored slice prevents the node from freeing this buffer.
+    /// Decodes a value that spans all of `bytes`.
+    ///
+    /// Copy whatever the state machine keeps: `bytes` is a slice of a buffer shared with other
+    /// entries, and holding on to it keeps that whole buffer alive.
     ///
     /// # Errors
-    /// If the bytes are no such value. A command that does not decode is refused. So all binaries in a cluster must decode the same
-    /// commands: propose a new kind of command only after the feature level has risen.
+    ///
+    /// A command that fails to decode is rejected. All nodes must agree on that, so propose a new kind
+    /// of command only after the feature level has risen.
     fn decode(bytes: &Bytes) -> Result<Self, DecodeError>;
 }
 
-/// The bytes do not encode a value of the expected type.
+/// The bytes are not a valid encoding of the expected type.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct DecodeError {
-    /// A description of the error, such as "expected eight bytes, found 3 bytes".
-    pub what: String,
+    pub(crate) message: String,
 }
 
 impl Codec for () {
@@ -169,12 +290,12 @@ impl Codec for u64 {
 }
 
 impl DecodeError {
-    pub(crate) fn new(what: impl Into<String>) -> DecodeError {
-        DecodeError { what: what.into() }
+    /// Creates an error with a message such as "expected eight bytes, found 3".
+    pub fn new(message: impl Into<String>) -> DecodeError {
+        DecodeError { message: message.into() }
     }
 
-    /// Builds the error "expected `what`, found N bytes". The content of `found` is not included.
     fn expected(what: &str, found: &Bytes) -> DecodeError {
-        DecodeError { what: format!("expected {what}, found {} bytes", found.len()) }
+        DecodeError::new(format!("expected {what}, found {} bytes", found.len()))
     }
 }

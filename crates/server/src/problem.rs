@@ -97,7 +97,7 @@ impl Failure {
                 "the nodes of the cluster may run different versions, or a reply is too large",
             ),
             ProposeError::Stopped { sent: false } => (ProblemCode::Stopping, "ask another node"),
-            ProposeError::Stopped { sent: true } => (ProblemCode::TimedOut, RETRY_SAME_ID),
+            _ => (ProblemCode::TimedOut, RETRY_SAME_ID),
         };
         let mut failure = Failure::new(code, error.to_string(), hint);
         failure.problem.applied = applied(error.applied());
@@ -117,7 +117,7 @@ impl Failure {
                 (ProblemCode::DiskFull, "ask another node, or free some space on the disk of this one")
             }
             ReadError::Removed => (ProblemCode::Removed, ASK_MEMBER),
-            ReadError::Stopped => (ProblemCode::Stopping, "ask another node"),
+            _ => (ProblemCode::Stopping, "ask another node"),
         };
         Failure::new(code, error.to_string(), hint)
     }
@@ -133,10 +133,8 @@ impl Failure {
             }
             ClusterError::Removed => (ProblemCode::Removed, ASK_MEMBER),
             ClusterError::Refused(refusal) => (ProblemCode::Refused, refusal_hint(refusal)),
-            ClusterError::TimedOut | ClusterError::Stopped { sent: true } => {
-                (ProblemCode::TimedOut, "look at `GET /v1/cluster` before you ask again")
-            }
             ClusterError::Stopped { sent: false } => (ProblemCode::Stopping, "ask another node"),
+            _ => (ProblemCode::TimedOut, "look at `GET /v1/cluster` before you ask again"),
         };
         let mut failure = Failure::new(code, error.to_string(), hint);
         failure.problem.applied = applied(error.applied());
@@ -318,74 +316,44 @@ mod tests {
 
     /// All variants of `ProposeError`. A new variant breaks the match, as a reminder to add it to this list and to the documentation.
     fn propose_errors() -> Vec<ProposeError> {
-        let error = ProposeError::Overloaded;
-        match error {
-            ProposeError::NoLeader { .. }
-            | ProposeError::Overloaded
-            | ProposeError::DiskFull
-            | ProposeError::Removed
-            | ProposeError::TooLarge { .. }
-            | ProposeError::TimedOut
-            | ProposeError::RequestIdExpired
-            | ProposeError::SessionUnknown
-            | ProposeError::IdempotencyConflict
-            | ProposeError::Malformed(_)
-            | ProposeError::ReplyMalformed(_)
-            | ProposeError::Stopped { .. } => vec![
-                ProposeError::NoLeader { leader: None },
-                ProposeError::Overloaded,
-                ProposeError::DiskFull,
-                ProposeError::Removed,
-                ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
-                ProposeError::IdempotencyConflict,
-                ProposeError::Malformed("no".into()),
-                ProposeError::Stopped { sent: false },
-                ProposeError::TimedOut,
-                ProposeError::RequestIdExpired,
-                ProposeError::SessionUnknown,
-                ProposeError::Stopped { sent: true },
-                ProposeError::ReplyMalformed("no".into()),
-            ],
-        }
+        vec![
+            ProposeError::NoLeader { leader: None },
+            ProposeError::Overloaded,
+            ProposeError::DiskFull,
+            ProposeError::Removed,
+            ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
+            ProposeError::IdempotencyConflict,
+            ProposeError::Malformed("no".into()),
+            ProposeError::Stopped { sent: false },
+            ProposeError::TimedOut,
+            ProposeError::RequestIdExpired,
+            ProposeError::SessionUnknown,
+            ProposeError::Stopped { sent: true },
+            ProposeError::ReplyMalformed("no".into()),
+        ]
     }
 
     fn read_errors() -> Vec<ReadError> {
-        let error = ReadError::Overloaded;
-        match error {
-            ReadError::NoLeader { .. }
-            | ReadError::Overloaded
-            | ReadError::DiskFull
-            | ReadError::Removed
-            | ReadError::TimedOut
-            | ReadError::Stopped => vec![
-                ReadError::NoLeader { leader: None },
-                ReadError::Overloaded,
-                ReadError::DiskFull,
-                ReadError::Removed,
-                ReadError::TimedOut,
-                ReadError::Stopped,
-            ],
-        }
+        vec![
+            ReadError::NoLeader { leader: None },
+            ReadError::Overloaded,
+            ReadError::DiskFull,
+            ReadError::Removed,
+            ReadError::TimedOut,
+            ReadError::Stopped,
+        ]
     }
 
     fn cluster_errors() -> Vec<ClusterError> {
-        let error = ClusterError::Overloaded;
-        match error {
-            ClusterError::NoLeader { .. }
-            | ClusterError::Overloaded
-            | ClusterError::Removed
-            | ClusterError::Refused(_)
-            | ClusterError::TimedOut
-            | ClusterError::Stopped { .. } => vec![
-                ClusterError::NoLeader { leader: None },
-                ClusterError::Overloaded,
-                ClusterError::Removed,
-                ClusterError::Refused(ClusterRefusal::NobodyElse),
-                ClusterError::Stopped { sent: false },
-                ClusterError::TimedOut,
-                ClusterError::Stopped { sent: true },
-            ],
-        }
+        vec![
+            ClusterError::NoLeader { leader: None },
+            ClusterError::Overloaded,
+            ClusterError::Removed,
+            ClusterError::Refused(ClusterRefusal::NobodyElse),
+            ClusterError::Stopped { sent: false },
+            ClusterError::TimedOut,
+            ClusterError::Stopped { sent: true },
+        ]
     }
 
     /// Generates a table row for each error of a node, and checks that `docs/http.md` contains these rows.

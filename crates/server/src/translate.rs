@@ -90,16 +90,7 @@ pub(crate) fn refused(error: &ProposeError, telemetry: &Telemetry) -> Result<Rej
             Ok(Rejection::new(RejectionCode::IdempotencyConflict, error.to_string()))
         }
         ProposeError::TooLarge { .. } => Ok(Rejection::new(RejectionCode::TooLarge, error.to_string())),
-        ProposeError::NoLeader { .. }
-        | ProposeError::Overloaded
-        | ProposeError::DiskFull
-        | ProposeError::Removed
-        | ProposeError::TimedOut
-        | ProposeError::RequestIdExpired
-        | ProposeError::SessionUnknown
-        | ProposeError::Malformed(_)
-        | ProposeError::ReplyMalformed(_)
-        | ProposeError::Stopped { .. } => {
+        _ => {
             let failure = Failure::propose(error);
             telemetry.count_outcome(problem_word(failure.code()));
             Err(failure)

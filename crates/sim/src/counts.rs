@@ -59,13 +59,7 @@ pub(crate) fn describe_answer(is_transfer: bool, result: &AdminResult) -> &'stat
         Err(ClusterError::Refused(ClusterRefusal::NotTakenOver { .. })) => "transfer: given up",
         Err(ClusterError::Refused(_)) if is_transfer => "transfer: refused",
         Err(ClusterError::Refused(_)) => "members: refused",
-        Err(
-            ClusterError::NoLeader { .. }
-            | ClusterError::Overloaded
-            | ClusterError::Removed
-            | ClusterError::TimedOut
-            | ClusterError::Stopped { .. },
-        ) => "operator: not answered by a leader",
+        Err(_) => "operator: not answered by a leader",
     }
 }
 

@@ -118,7 +118,7 @@ impl<T: Codec> Codec for Carried<T> {
         if !bytes.starts_with(&MARK.to_le_bytes()) {
             return Ok(Carried { own: T::decode(bytes)?, guest: None });
         }
-        let short = || DecodeError { what: format!("{} bytes end within the guest's part", bytes.len()) };
+        let short = || DecodeError::new(format!("{} bytes end within the guest's part", bytes.len()));
         let len = bytes.get(8..16).and_then(|word| word.try_into().ok()).map(u64::from_le_bytes);
         let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(short)?;
         let end = len.checked_add(16).filter(|end| *end <= bytes.len()).ok_or_else(short)?;

@@ -148,7 +148,7 @@ impl StateMachine for Ledger {
         let position = list.len() as u64;
         list.push(command.value);
         // Simulated upgrades do not affect declared machines: their commands are always applied at the highest feature level.
-        let newest = Context { level: self.registry.max_feature_level(), ..context.clone() };
+        let newest = context.clone().with_level(self.registry.max_feature_level());
         let job = command.command.as_ref().filter(|command| is_job(command)).cloned();
         let reply = command.command.map(|command| self.registry.apply(&newest, command));
         if let (Some(job), Some(reply)) = (job, &reply) {
@@ -316,8 +316,7 @@ impl Codec for Append {
 
     fn decode(bytes: &Bytes) -> Result<Append, DecodeError> {
         let ([client, value], rest) = words(bytes)?;
-        let client =
-            u32::try_from(client).map_err(|_| DecodeError { what: "a client is below 2^32".into() })?;
+        let client = u32::try_from(client).map_err(|_| DecodeError::new("a client is below 2^32"))?;
         let command = if rest.is_empty() { None } else { Some(Command::decode(&rest)?) };
         Ok(Append { client, value, command })
     }
@@ -343,7 +342,7 @@ impl Codec for Appended {
 /// Reads `N` values of type `u64` from the front of `bytes`. Returns them and the remaining bytes.
 fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError> {
     if bytes.len() < 8 * N {
-        return Err(DecodeError { what: format!("{} bytes where at least {} belong", bytes.len(), 8 * N) });
+        return Err(DecodeError::new(format!("{} bytes where at least {} belong", bytes.len(), 8 * N)));
     }
     let mut words = [0; N];
     for (word, chunk) in words.iter_mut().zip(bytes.chunks_exact(8)) {

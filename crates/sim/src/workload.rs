@@ -450,10 +450,7 @@ impl Client {
                 self.on_forgotten(scene);
                 Ok(())
             }
-            ProposeError::TooLarge { .. }
-            | ProposeError::IdempotencyConflict
-            | ProposeError::Malformed(_)
-            | ProposeError::ReplyMalformed(_) => self.broken(
+            _ => self.broken(
                 "a sound request that was not answered yet is never refused for good",
                 self.operation,
             ),

@@ -6,6 +6,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 /// The `notAfter` times of a node's certificates, in seconds since the Unix epoch.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
 pub struct Expiry {
     /// The node's own certificate.
     pub certificate_s: Option<u64>,

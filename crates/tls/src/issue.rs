@@ -1,5 +1,6 @@
 //! Makes certificates: an authority for a cluster, and one certificate for each node and client.
 
+use std::fmt;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -24,6 +25,12 @@ pub struct CertificateAuthority {
     domain: String,
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
+}
+
+impl fmt::Debug for CertificateAuthority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CertificateAuthority").field("domain", &self.domain).finish_non_exhaustive()
+    }
 }
 
 impl CertificateAuthority {

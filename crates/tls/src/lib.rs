@@ -16,6 +16,8 @@
 //!
 //! Reading order: `name`, `directory` (the files and their checks), `tls` (connections), `issue` (makes certificates).
 
+#![warn(missing_debug_implementations)]
+
 mod directory;
 mod expiry;
 #[cfg(feature = "issue")]

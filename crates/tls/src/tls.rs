@@ -165,12 +165,12 @@ impl Tls {
     /// Waits until `certificate`, the certificate of an open connection, is no longer valid: it has expired, or the certificate
     /// authority was replaced. Returns the reason. A check in the handshake alone is not enough, because connections between
     /// nodes last for months.
-    pub async fn until_invalid(&self, certificate: &PeerCertificate) -> String {
+    pub async fn until_invalid(&self, certificate: &PeerCertificate) -> TlsError {
         let mut changes = self.loaded.subscribe();
         loop {
             let loaded = Arc::clone(&changes.borrow_and_update());
             if let Err(error) = loaded.trust.check(certificate) {
-                return describe(&error);
+                return TlsError(describe(&error));
             }
             tokio::select! {
                 // `changed` cannot fail, because `self` owns the sender of the channel.

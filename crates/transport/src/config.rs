@@ -62,6 +62,14 @@ pub struct TransportConfig {
     pub max_wire_version: u16,
 }
 
+/// A setting in [`TransportConfig`] is out of range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{setting} must {requirement}")]
+pub struct TransportConfigError {
+    setting: &'static str,
+    requirement: &'static str,
+}
+
 impl Default for TransportConfig {
     fn default() -> TransportConfig {
         TransportConfig {
@@ -95,70 +103,58 @@ impl TransportConfig {
     ///
     /// # Errors
     /// A description of the first contradiction, for the person who wrote the settings.
-    pub fn validate(&self) -> Result<(), String> {
-        let counts = [
-            ("max_frame_body_bytes", self.max_frame_body_bytes),
-            ("max_peer_queue_len", self.max_peer_queue_len),
-            ("max_write_batch_bytes", self.max_write_batch_bytes),
-            ("read_buffer_bytes", self.read_buffer_bytes),
-            ("max_inbound_batch_len", self.max_inbound_batch_len),
-            ("max_handshakes", self.max_handshakes),
-            ("max_connections", self.max_connections),
-            ("max_non_member_connections", self.max_non_member_connections),
+    pub fn validate(&self) -> Result<(), TransportConfigError> {
+        let require = |holds: bool, setting, requirement| {
+            if holds { Ok(()) } else { Err(TransportConfigError { setting, requirement }) }
+        };
+        let positive = [
+            ("max_frame_body_bytes", self.max_frame_body_bytes > 0),
+            ("max_peer_queue_len", self.max_peer_queue_len > 0),
+            ("max_write_batch_bytes", self.max_write_batch_bytes > 0),
+            ("read_buffer_bytes", self.read_buffer_bytes > 0),
+            ("max_inbound_batch_len", self.max_inbound_batch_len > 0),
+            ("max_handshakes", self.max_handshakes > 0),
+            ("max_connections", self.max_connections > 0),
+            ("max_non_member_connections", self.max_non_member_connections > 0),
+            ("connect_timeout_ms", self.connect_timeout_ms > 0),
+            ("handshake_timeout_ms", self.handshake_timeout_ms > 0),
+            ("write_timeout_ms", self.write_timeout_ms > 0),
+            ("unacknowledged_timeout_ms", self.unacknowledged_timeout_ms > 0),
+            ("initial_backoff_ms", self.initial_backoff_ms > 0),
+            ("keepalive_idle_ms", self.keepalive_idle_ms > 0),
+            ("keepalive_interval_ms", self.keepalive_interval_ms > 0),
+            ("keepalive_probes", self.keepalive_probes > 0),
         ];
-        for (name, value) in counts {
-            if value == 0 {
-                return Err(format!("{name} must be at least 1"));
-            }
+        for (setting, holds) in positive {
+            require(holds, setting, "be at least 1")?;
         }
-        let times = [
-            ("connect_timeout_ms", self.connect_timeout_ms),
-            ("handshake_timeout_ms", self.handshake_timeout_ms),
-            ("write_timeout_ms", self.write_timeout_ms),
-            ("unacknowledged_timeout_ms", self.unacknowledged_timeout_ms),
-            ("initial_backoff_ms", self.initial_backoff_ms),
-            ("keepalive_idle_ms", self.keepalive_idle_ms),
-            ("keepalive_interval_ms", self.keepalive_interval_ms),
-        ];
-        for (name, value) in times {
-            if value == 0 {
-                return Err(format!("{name} must be at least 1"));
-            }
-        }
-        if u32::try_from(self.max_frame_body_bytes).is_err() {
-            return Err("max_frame_body_bytes must fit the frame's 32-bit length".to_owned());
-        }
-        if self.max_peer_queue_bytes < self.max_frame_body_bytes + FRAME_HEADER_BYTES {
-            return Err(
-                "max_peer_queue_bytes must hold at least one frame of max_frame_body_bytes and its header"
-                    .to_owned(),
-            );
-        }
-        if self.max_inbound_bytes < self.max_frame_body_bytes + FRAME_HEADER_BYTES
-            || self.max_inbound_bytes > INBOUND_BYTES_CAP
-        {
-            return Err(
-                "max_inbound_bytes must hold at least one frame of max_frame_body_bytes and its header, and be at most 1 GiB"
-                    .to_owned(),
-            );
-        }
-        if !(self.max_inbound_bytes..=INBOUND_BYTES_CAP).contains(&self.max_inbound_bytes_total) {
-            return Err(
-                "max_inbound_bytes_total must be at least max_inbound_bytes and at most 1 GiB".to_owned()
-            );
-        }
-        if self.max_backoff_ms < self.initial_backoff_ms {
-            return Err("max_backoff_ms must not be below initial_backoff_ms".to_owned());
-        }
-        if self.max_wire_version > MAX_WIRE_VERSION {
-            return Err(format!(
-                "max_wire_version must be at most {MAX_WIRE_VERSION}: no newer one is known here"
-            ));
-        }
-        if self.keepalive_probes == 0 {
-            return Err("keepalive_probes must be at least 1".to_owned());
-        }
-        Ok(())
+        require(u32::try_from(self.max_frame_body_bytes).is_ok(), "max_frame_body_bytes", "fit in 32 bits")?;
+        let max_frame_bytes = self.max_frame_body_bytes + FRAME_HEADER_BYTES;
+        require(
+            self.max_peer_queue_bytes >= max_frame_bytes,
+            "max_peer_queue_bytes",
+            "hold at least one frame of max_frame_body_bytes and its header",
+        )?;
+        require(
+            (max_frame_bytes..=INBOUND_BYTES_CAP).contains(&self.max_inbound_bytes),
+            "max_inbound_bytes",
+            "hold at least one frame of max_frame_body_bytes and its header, and be at most 1 GiB",
+        )?;
+        require(
+            (self.max_inbound_bytes..=INBOUND_BYTES_CAP).contains(&self.max_inbound_bytes_total),
+            "max_inbound_bytes_total",
+            "be at least max_inbound_bytes and at most 1 GiB",
+        )?;
+        require(
+            self.max_backoff_ms >= self.initial_backoff_ms,
+            "max_backoff_ms",
+            "be at least initial_backoff_ms",
+        )?;
+        require(
+            self.max_wire_version <= MAX_WIRE_VERSION,
+            "max_wire_version",
+            "be a version that this binary supports",
+        )
     }
 
     pub(crate) fn connect_timeout(&self) -> Duration {

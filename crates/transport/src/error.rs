@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use quorate_raft::types::StartId;
-use quorate_tls::tls_failure;
+use quorate_tls::{TlsError, tls_failure};
 
 /// Why a frame was dropped instead of being queued. The caller reports the loss to the Raft core, which then checks which entries the peer has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -175,7 +175,7 @@ pub enum LinkError {
     },
     /// The certificate of the other side is no longer valid.
     #[error("the certificate of the other side is refused now: {0}")]
-    Certificate(String),
+    Certificate(TlsError),
     /// The other side closed the connection.
     #[error("the other side closed the connection while {operation}")]
     Closed {

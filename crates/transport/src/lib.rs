@@ -13,6 +13,8 @@
 //!
 //! Reading order: `frame` (the byte format), `handshake`, `peer` (outgoing connections), `listener` (incoming connections).
 
+#![warn(missing_debug_implementations)]
+
 mod config;
 mod error;
 mod frame;
@@ -22,7 +24,7 @@ mod listener;
 mod socket;
 mod task;
 
-pub use config::TransportConfig;
+pub use config::{TransportConfig, TransportConfigError};
 pub use error::{FrameError, HandshakeError, HandshakeRejection, LinkError, RejectionCode, SendError};
 pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 pub use handshake::bootstrap::SharedBootstrap;

@@ -54,7 +54,7 @@ async fn refuses(cluster: &Cluster, node: usize) {
         panic!("node {} must refuse: {refused:?}", node + 1)
     };
     let said = error.to_string();
-    assert!(said.contains("the disk of this node is full: the proposal was not accepted"), "{said}");
+    assert!(said.contains("this node's disk is full: the proposal was not accepted"), "{said}");
     assert!(took < WAITED, "at once, not after {took:?}");
 }
 

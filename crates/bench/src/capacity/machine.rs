@@ -184,13 +184,11 @@ struct Stage {
 impl Stage {
     fn apply(&mut self, command: Command) {
         self.index += 1;
-        let context = Context {
-            entry: EntryId { term: Term(1), index: Index(self.index) },
-            timestamp_ms: 1_700_000_000_000 + self.index / 100,
-            actor: None,
-            request_id: None,
-            level: self.registry.max_feature_level(),
-        };
+        let context = Context::new(
+            EntryId { term: Term(1), index: Index(self.index) },
+            1_700_000_000_000 + self.index / 100,
+        )
+        .with_level(self.registry.max_feature_level());
         let reply = black_box(self.registry.apply(&context, command));
         assert!(!matches!(reply, Reply::Rejected(_)), "{reply:?}");
     }

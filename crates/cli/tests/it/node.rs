@@ -217,7 +217,7 @@ fn without_a_quorum_a_command_says_early_what_is_missing_and_ends_in_its_time() 
         "err:quorate cluster status",
     ];
     run.check(6, &words);
-    server.run(&["--timeout", "3s", "get", "lifecycle/a"]).check(6, &["err:no quorum answered in time"]);
+    server.run(&["--timeout", "3s", "get", "lifecycle/a"]).check(6, &["err:timed out waiting for a quorum"]);
     // Regression test: changes of the cluster that no leader had accepted were reported with the outcome "unknown".
     // The node answers shortly before the timeout. A long timeout leaves that answer time to arrive on a busy machine.
     let endpoint = server.address();

@@ -51,7 +51,7 @@ fn play(random: &mut Random) -> bool {
         index += 1;
         let entry = EntryId { term: Term(1), index: Index(index) };
         let timestamp_ms = index * 7;
-        registry.apply(&Context { entry, timestamp_ms, actor: None, request_id: None, level: 1 }, command)
+        registry.apply(&Context::new(entry, timestamp_ms).with_level(1), command)
     };
     let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
     apply(&mut registry, Command::Define { canonical_json, hash });

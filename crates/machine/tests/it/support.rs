@@ -56,13 +56,10 @@ impl Driver {
 
     fn next_entry(&mut self) -> Context {
         self.index += 1;
-        Context {
-            entry: EntryId { term: Term(1), index: Index(self.index) },
-            timestamp_ms: self.now_ms(),
-            actor: self.actor.clone(),
-            request_id: self.request_id.clone(),
-            level: quorate_machine::MAX_FEATURE_LEVEL,
-        }
+        Context::new(EntryId { term: Term(1), index: Index(self.index) }, self.now_ms())
+            .with_actor(self.actor.clone())
+            .with_request_id(self.request_id.clone())
+            .with_level(quorate_machine::MAX_FEATURE_LEVEL)
     }
 
     /// Runs one command and returns the reply as one line. Examples: `create job/7`, `propose job/7 start`,

@@ -146,7 +146,7 @@ fn play(definition: &Value, steps: &[Value]) -> Vec<String> {
     let mut next = |now_ms| {
         index += 1;
         let entry = EntryId { term: Term(1), index: Index(index) };
-        Context { entry, timestamp_ms: now_ms, actor: None, request_id: None, level: 1 }
+        Context::new(entry, now_ms).with_level(1)
     };
     let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
     registry.apply(&next(0), Command::Define { canonical_json, hash });

@@ -336,7 +336,7 @@ impl<S: StateMachine> Node<S> {
         patience: Option<Duration>,
     ) -> Result<Pending<S::Reply>, ProposeError> {
         let Proposal { command, request_id, age, principal, actor, trace, baggage, explain } = proposal;
-        S::check(&command).map_err(ProposeError::Malformed)?;
+        S::check(&command).map_err(|error| ProposeError::Malformed(error.to_string()))?;
         let mut body = Vec::with_capacity(COMMAND_BYTES_ORDINARY);
         command.encode(&mut body);
         // Free the command now that it is encoded, so that a large command is not held in memory twice.

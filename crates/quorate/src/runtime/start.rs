@@ -14,7 +14,7 @@ use quorate_raft::raft::Raft;
 use quorate_raft::snapshot::SnapshotName;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, GroupId, MAX_NODE_ID, NodeId};
-use quorate_replica::apply::Applier;
+use quorate_replica::apply::{Applier, SkippedEntry};
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::input::Input;
 use quorate_replica::replica::Replica;
@@ -235,7 +235,12 @@ async fn wire<S: StateMachine>(
     machine: S,
     links: &Handle,
 ) -> Result<(Wired<S>, Inner), StartError> {
-    let skipped = builder.skipped.iter().map(|name| name.parse()).collect::<Result<Vec<_>, String>>();
+    let skipped = builder
+        .skipped
+        .iter()
+        .map(|name| name.parse::<SkippedEntry>())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| error.to_string());
     let skipped = skipped.map_err(StartError::Config)?;
     let picks_port = matches!(builder.listen, Listen::OwnPeerAddress);
     let listener = listen(links, builder.listen, plan.own_address()).await?;
@@ -619,7 +624,7 @@ fn endpoint(
         max_wire_version: config.max_wire_version,
         ..TransportConfig::default()
     };
-    limits.validate().map_err(StartError::Config)?;
+    limits.validate().map_err(|error| StartError::Config(error.to_string()))?;
     let own = quorate_transport::Identity {
         cluster: ClusterId::NIL,
         group: GroupId::default(),
@@ -745,7 +750,7 @@ fn replica_config(
         snapshot_send_bytes_per_tick: config.per_tick(config.snapshot_send_bytes_per_second),
         ..ReplicaConfig::new(session.max(1), seed)
     };
-    replica.validate().map_err(StartError::Config)?;
+    replica.validate().map_err(|error| StartError::Config(error.to_string()))?;
     Ok((raft, replica))
 }
 

@@ -195,7 +195,7 @@ impl Codec for NewerReply {
     }
 
     fn decode(_: &Bytes) -> Result<NewerReply, DecodeError> {
-        Err(DecodeError { what: "a reply of version 2".to_string() })
+        Err(DecodeError::new("a reply of version 2"))
     }
 }
 
@@ -284,7 +284,7 @@ impl StateMachine for Checked {
     type Command = String;
     type Reply = u64;
 
-    fn check(word: &String) -> Result<(), String> {
+    fn check(word: &String) -> Result<(), quorate::BoxError> {
         if word.starts_with("panic") { Err("no word begins with `panic`".into()) } else { Ok(()) }
     }
 

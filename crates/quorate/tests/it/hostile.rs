@@ -160,7 +160,7 @@ async fn a_node_joins_although_a_stranger_gave_a_false_address_for_its_id() {
     let listener = listener.serve(
         Arc::clone(&impostor.endpoint),
         inbox,
-        |_| Ok(()),
+        |_| Ok::<_, std::convert::Infallible>(()),
         &impostor.tasks,
         impostor.stop.clone(),
     );

@@ -60,6 +60,7 @@ pub type AdminResult = Result<Option<NodeId>, ClusterError>;
 
 /// The reason why a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClusterError {
     /// No leader was found in time. Nothing was changed.
     #[error("no leader is known: nothing was changed")]
@@ -71,13 +72,13 @@ pub enum ClusterError {
     #[error("this node was removed from the cluster: nothing was changed")]
     Removed,
     /// Too many requests are waiting. Nothing was changed.
-    #[error("too many cluster changes are waiting: nothing was changed")]
+    #[error("too many pending admin requests: nothing was changed")]
     Overloaded,
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]
     Refused(ClusterRefusal),
     /// The leader did not answer in time, so the outcome is unknown. Check the cluster status before you retry.
-    #[error("no answer in time: the outcome is unknown")]
+    #[error("timed out: the outcome is unknown")]
     TimedOut,
     /// The node is stopping or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]

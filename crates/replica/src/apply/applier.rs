@@ -1,9 +1,9 @@
 //! Gives committed commands to the state machine: in the order of the log, each exactly once, and the same way on every node (thesis 6.3).
 
 use std::any::Any;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
@@ -48,6 +48,15 @@ pub struct Applier<S: StateMachine> {
     reply: Vec<u8>,
     /// Entries whose commands are not applied, because `apply` panics.
     skipped: Vec<SkippedEntry>,
+}
+
+impl<S: StateMachine> fmt::Debug for Applier<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Applier")
+            .field("applied", &self.applied)
+            .field("level", &self.level)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The result of a batch.
@@ -215,7 +224,8 @@ impl<S: StateMachine> Applier<S> {
     /// Applies a command. `self.reply` must be empty on entry, and holds the reply if the result is `Ok`. A repeated request gets the same reply as
     /// the first time, even if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
-        let envelope = CommandEnvelope::decode(bytes).map_err(|error| ProposeError::Malformed(error.what))?;
+        let envelope =
+            CommandEnvelope::decode(bytes).map_err(|error| ProposeError::Malformed(error.message))?;
         let CommandEnvelope { kind, request_id, principal, actor, node_session, age_ms, body, .. } = envelope;
         match kind {
             CommandKind::User => {}
@@ -429,7 +439,7 @@ fn result<S: StateMachine>(cached: &CachedReply, body: &Bytes) -> Result<(), Pro
     match cached {
         CachedReply::Reply(_) => Ok(()),
         CachedReply::Malformed => Err(ProposeError::Malformed(match S::Command::decode(body) {
-            Err(error) => error.what,
+            Err(error) => error.message,
             Ok(_) => "it was skipped or refused when it was first applied".into(),
         })),
     }

@@ -14,4 +14,4 @@ pub(crate) mod timer;
 
 pub use applier::{Applier, ApplyResult, LocalResponse};
 pub use divergence::{CHECKSUM_INTERVAL, Divergence, StateChecksum};
-pub use skip::SkippedEntry;
+pub use skip::{ParseSkippedEntryError, SkippedEntry};

@@ -35,19 +35,22 @@ impl fmt::Display for SkippedEntry {
     }
 }
 
-impl FromStr for SkippedEntry {
-    type Err = String;
+/// The text is not of the form `term:index:checksum`.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("invalid entry to skip {0:?}: expected term:index:checksum, as shown by the node that panicked")]
+pub struct ParseSkippedEntryError(String);
 
-    fn from_str(text: &str) -> Result<SkippedEntry, String> {
+impl FromStr for SkippedEntry {
+    type Err = ParseSkippedEntryError;
+
+    fn from_str(text: &str) -> Result<SkippedEntry, ParseSkippedEntryError> {
         let mut parts = text.split(':');
         let mut next = |radix| parts.next().and_then(|part| u64::from_str_radix(part, radix).ok());
         match (next(10), next(10), next(16), parts.next()) {
             (Some(term), Some(index), Some(checksum), None) => {
                 Ok(SkippedEntry { id: EntryId { term: Term(term), index: Index(index) }, checksum })
             }
-            _ => Err(format!(
-                "{text:?} names no entry to skip: copy the name term:index:checksum from the error of the node that panicked"
-            )),
+            _ => Err(ParseSkippedEntryError(text.to_owned())),
         }
     }
 }

@@ -55,7 +55,7 @@ impl Replica {
         if bytes > max_bytes {
             return Err(ProposeError::TooLarge { bytes, max_bytes });
         }
-        command.check_caller().map_err(|error| ProposeError::Malformed(error.what))?;
+        command.check_caller().map_err(|error| ProposeError::Malformed(error.message))?;
         if self.raft.is_paused() {
             // Refuse the proposal, because this node would be unable to apply it. With a full disk, the node can neither lead nor store the entries
             // of another leader.

@@ -134,7 +134,7 @@ impl Codec for Count {
         let word = u64::decode(bytes)?;
         let count = Count { commands: word >> 1, refuses_seven: word & 1 == 1 };
         if count.refuses_seven && count.commands == 7 {
-            return Err(DecodeError { what: "seven is not taken".into() });
+            return Err(DecodeError::new("seven is not taken"));
         }
         Ok(count)
     }

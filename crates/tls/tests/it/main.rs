@@ -157,7 +157,7 @@ async fn certificates_are_replaced_while_connections_are_open() {
     new.authority.issue(&Holder::Node(1), &[], valid_for(DAY), &directory).expect("a certificate");
     assert_eq!(nodes[0].reload(), Ok(true), "a new authority");
     let reason = tokio::time::timeout(Duration::from_secs(60), refused).await;
-    assert!(reason.expect("the connection is closed").contains("has not signed"));
+    assert!(reason.expect("the connection is closed").to_string().contains("has not signed"));
     new.authority.issue(&Holder::Node(3), &[], valid_for(DAY), &directory).expect("a certificate");
     assert!(nodes[0].reload().expect_err("another node").to_string().contains("node/3"));
 }

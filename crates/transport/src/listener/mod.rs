@@ -1,6 +1,7 @@
 //! Incoming connections: accepts the connections of the peers and passes their frames to the caller's bounded inbox.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -101,11 +102,11 @@ impl Listener {
     /// Accepts connections until `stop` is cancelled. Each connection has a task on `tasks`, in which `decode` turns
     /// a batch of frames into one inbox message. If `decode` fails, the connection is closed and the error is logged.
     /// While the inbox is full, no connection is read, so that TCP slows the senders down.
-    pub fn serve<M: Send + 'static>(
+    pub fn serve<M: Send + 'static, E: Display + 'static>(
         self,
         endpoint: Arc<Endpoint>,
         inbox: mpsc::Sender<M>,
-        decode: impl Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
+        decode: impl Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> ListenerHandle {
@@ -263,10 +264,11 @@ struct AcceptContext<M, D> {
 
 /// Accepts connections and starts a task for each. If more than `max_handshakes` handshakes are running, the oldest is aborted. A real peer finishes
 /// its handshake in milliseconds, so connections that send nothing cannot lock it out.
-async fn accept<M, D>(socket: TcpListener, context: Arc<AcceptContext<M, D>>, tasks: TaskTracker)
+async fn accept<M, E, D>(socket: TcpListener, context: Arc<AcceptContext<M, D>>, tasks: TaskTracker)
 where
     M: Send + 'static,
-    D: Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
+    E: Display + 'static,
+    D: Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
 {
     let shared = context.shared.clone();
     // An aborted connection keeps its socket until its task runs. Without this bound, a burst of connections could take the log's file descriptors.
@@ -298,10 +300,11 @@ where
     }
 }
 
-impl<M, D> AcceptContext<M, D>
+impl<M, E, D> AcceptContext<M, D>
 where
     M: Send + 'static,
-    D: Fn(Inbound) -> Result<M, String> + Send + Sync + 'static,
+    E: Display + 'static,
+    D: Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
 {
     /// The task of one connection.
     async fn connection(self: Arc<Self>, stream: TcpStream, number: u64, evicted: CancellationToken) {
@@ -421,8 +424,8 @@ where
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
                 let shared = Arc::clone(&self.shared.budgets.all).acquire_many_owned(bytes).await;
                 let permit = InboxPermit([own, shared].map(|permit| permit.expect("nobody closes a budget")));
-                let message =
-                    (self.decode)(Inbound { from: peer, frames, permit }).map_err(LinkError::Body)?;
+                let message = (self.decode)(Inbound { from: peer, frames, permit })
+                    .map_err(|error| LinkError::Body(error.to_string()))?;
                 self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
             }
             if end? {

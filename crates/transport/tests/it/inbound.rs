@@ -243,7 +243,7 @@ async fn what_lies_in_the_inbox_of_one_connection_is_bounded_in_bytes() {
     };
     assert_eq!(limits().validate(), Ok(()));
     let too_small = TransportConfig { max_inbound_bytes: BODY_BYTES, ..limits() };
-    assert!(too_small.validate().is_err_and(|why| why.contains("max_inbound_bytes")));
+    assert!(too_small.validate().is_err_and(|why| why.to_string().contains("max_inbound_bytes")));
     let (mut one, mut two) = (Node::new(identity(1), limits()), Node::new(identity(2), limits()));
     let link = one.link(2, two.listen().await.local_addr().to_string());
     one.up().await;

@@ -103,13 +103,9 @@ pub(super) fn run(
 impl Simulation<'_> {
     fn next_entry(&mut self) -> Context {
         self.index += 1;
-        Context {
-            entry: EntryId { term: Term(1), index: Index(self.index) },
-            timestamp_ms: self.now_ms,
-            actor: self.actor.clone(),
-            request_id: None,
-            level: self.registry.max_feature_level(),
-        }
+        Context::new(EntryId { term: Term(1), index: Index(self.index) }, self.now_ms)
+            .with_actor(self.actor.clone())
+            .with_level(self.registry.max_feature_level())
     }
 
     fn apply(&mut self, command: Command) -> Reply {

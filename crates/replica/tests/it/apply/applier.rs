@@ -222,7 +222,7 @@ impl<const BINARY: usize> Codec for Worded<BINARY> {
     fn encode(&self, _out: &mut Vec<u8>) {}
 
     fn decode(_bytes: &Bytes) -> Result<Self, DecodeError> {
-        Err(DecodeError { what: format!("the words of binary {BINARY}") })
+        Err(DecodeError::new(format!("the words of binary {BINARY}")))
     }
 }
 

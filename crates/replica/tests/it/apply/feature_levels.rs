@@ -7,7 +7,7 @@ use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::LevelTooNew;
 use quorate_raft::types::{EntryId, NodeId, Term};
-use quorate_replica::apply::{ApplyResult, Applier};
+use quorate_replica::apply::{Applier, ApplyResult};
 use quorate_replica::effect::{ApplyBatch, Waiter};
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Ticket};

@@ -366,7 +366,7 @@ fn the_applier_gets_no_more_batches_than_it_may_hold() {
 #[test]
 fn a_setting_of_zero_is_refused_by_name() {
     let config = ReplicaConfig { max_reads_len: 0, ..ReplicaConfig::new(1, 1) };
-    assert_eq!(config.validate(), Err("max_reads_len must be greater than 0".into()));
+    assert_eq!(config.validate().unwrap_err().to_string(), "max_reads_len must be greater than 0");
     assert_eq!(ReplicaConfig::new(1, 1).validate(), Ok(()));
 }
 

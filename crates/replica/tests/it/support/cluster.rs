@@ -564,11 +564,7 @@ impl Clients {
             ProposeError::TimedOut => self.count("timed out"),
             ProposeError::RequestIdExpired => self.count("forgotten"),
             ProposeError::SessionUnknown => self.count("session unknown"),
-            ProposeError::TooLarge { .. }
-            | ProposeError::IdempotencyConflict
-            | ProposeError::Malformed(_)
-            | ProposeError::ReplyMalformed(_)
-            | ProposeError::Stopped { .. } => panic!("{error}"),
+            _ => panic!("{error}"),
         }
         match (unknown, keyed) {
             // If the command has a request key, always retry it. Even if this attempt was refused, an earlier attempt may have been applied.

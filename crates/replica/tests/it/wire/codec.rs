@@ -248,7 +248,7 @@ fn an_envelope_of_another_version_or_kind_is_refused_in_words() {
         (b"\x01\x00", "without a body"),
     ] {
         let error = CommandEnvelope::decode(&Bytes::from_static(bytes)).unwrap_err();
-        assert!(error.what.contains(words), "{error}");
+        assert!(error.to_string().contains(words), "{error}");
     }
 }
 
@@ -270,7 +270,7 @@ fn a_field_above_its_limit_is_not_written() {
         ),
     ] {
         let error = envelope.encode().unwrap_err();
-        assert!(error.what.contains(what), "{error}");
+        assert!(error.to_string().contains(what), "{error}");
     }
 }
 

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use quorate_sim::golden;
+use quorate_verify::golden;
 
 #[test]
 fn golden_scripts_give_the_output_that_they_name() {

@@ -7,7 +7,7 @@ use quorate_replica::replica::Replica;
 
 use super::by_node::ByNode;
 use super::violation::Violation;
-use crate::profile::Limits;
+use crate::runner::profile::Limits;
 
 /// The check of the nodes' memory limits.
 #[derive(Debug, Default)]

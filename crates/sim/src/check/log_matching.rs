@@ -16,8 +16,8 @@ use quorate_raft::types::{EntryId, Index, NodeId, Term, WriteNumber};
 use super::by_node::{ByNode, aside};
 use super::damage::Damage;
 use super::violation::Violation;
+use crate::node::storage;
 use crate::rng::{HASH_START, hash_content, hash_word};
-use crate::store;
 
 /// Tracks the Raft logs of all nodes in a simulation run, to check log matching and durability.
 #[derive(Debug, Default)]
@@ -419,7 +419,7 @@ impl Logs {
     ) -> Result<(), Violation> {
         let hard_state = stored.hard_state;
         let mut recovered = compacted;
-        recovered.extend(store::ids_of(stored));
+        recovered.extend(storage::ids_of(stored));
         for entry in log {
             know(&mut self.known, node, before(&recovered, entry.id.index), entry)?;
         }

@@ -168,7 +168,7 @@ fn check_change(
 }
 
 /// Whether `holds` is true for a majority of the voters. In a joint membership, it must also be true for a majority of the outgoing voters.
-pub(crate) fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
+pub fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
     let is_majority = |voters: &BTreeSet<NodeId>| {
         let missing = voters.iter().filter(|voter| !holds(**voter)).count();
         2 * missing < voters.len()

@@ -14,8 +14,8 @@ use quorate_replica::session::SessionLimits;
 
 use super::log_matching::last_index;
 use super::violation::Violation;
-use crate::host::Host;
 use crate::rng::{HASH_START, hash_content};
+use crate::workload::combined::Host;
 
 /// Records all applied entries of a run, and hashes of the nodes' states at selected log indices. The final check replays the entries and compares the hashes.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use quorate_raft::types::NodeId;
 
 use super::Faults;
-use crate::clock::TICK_US;
-use crate::event::Event;
-use crate::member::{Member, Store};
-use crate::scene::Scene;
+use crate::node::clock::TICK_US;
+use crate::node::{Member, Store};
+use crate::world::env::Scene;
+use crate::world::event::Event;
 
 impl Faults {
     /// Tells random followers that `leader` refuses connections. In a calm run they are a minority and

@@ -9,11 +9,11 @@ use quorate_raft::types::NodeId;
 
 use super::class::{CLASSES, Class};
 use super::may_damage;
-use crate::event::Event;
-use crate::member::{Member, Store};
-use crate::profile::{Profile, SECOND_US};
+use crate::node::{Member, Store};
 use crate::rng::Rng;
-use crate::scene::Scene;
+use crate::runner::profile::{Profile, SECOND_US};
+use crate::world::env::Scene;
+use crate::world::event::Event;
 
 /// How a run treats bootstraps and wipes.
 #[derive(Debug)]

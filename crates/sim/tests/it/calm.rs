@@ -1,9 +1,9 @@
 //! Calm runs: followers are away for many election timeouts and return, and operators move the leadership. Nothing else goes wrong, so
 //! the leader stays until it is asked to hand over, and writes continue.
 
-use quorate_sim::profile::Profile;
-use quorate_sim::trace::TraceMode;
+use quorate_sim::runner::profile::Profile;
 use quorate_sim::world::World;
+use quorate_sim::world::trace::TraceMode;
 
 /// How many runs this test tries. The subcommand `many` tries more.
 const RUNS: usize = 1;

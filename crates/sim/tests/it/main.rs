@@ -1,16 +1,9 @@
-//! The simulator's own tests: its random generator, its network, its determinism, and the seeds that once failed.
+//! Integration tests of the simulator.
 
 mod calm;
-mod chance;
-mod corpus;
-mod damage;
-mod disks;
-mod explorer;
-mod failover;
-mod histories;
-mod links;
-mod own_machines;
-mod recipes;
+mod disk;
+mod linearizability;
+mod network;
+mod rng;
 mod seeds;
-mod shrinking;
-mod verbs;
+mod user_machine;

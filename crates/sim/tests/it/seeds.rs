@@ -1,9 +1,9 @@
 //! Tests of whole runs: a seed always gives the same run, and a few seeds pass all checks.
 
 use quorate_sim::faults::class::{CLASSES, Class};
-use quorate_sim::profile::{Faults, Leases, Limits, Profile, SECOND_US};
-use quorate_sim::trace::TraceMode;
+use quorate_sim::runner::profile::{Faults, Leases, Limits, Profile, SECOND_US};
 use quorate_sim::world::World;
+use quorate_sim::world::trace::TraceMode;
 
 /// Runs a seed and returns its report. Panics if a rule is broken.
 fn check(seed: u64, trace: TraceMode) -> quorate_sim::world::Report {

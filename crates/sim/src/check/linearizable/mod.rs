@@ -7,7 +7,7 @@
 //!   It is slower, but it can also check histories of real processes.
 //!
 //! Reading order: [`history`] (the records), [`model`] (the possible answers of an object), [`search`] (the checker). Three modules test the checker:
-//! [`plain`] (simple reference objects), [`brute`] (a checker that tries every order) and [`random`] (random histories).
+//! [`reference`](mod@reference) (simple reference objects), [`brute_force`] (a checker that tries every order) and [`random`] (random histories).
 
 pub mod witness;
 
@@ -15,6 +15,6 @@ pub mod history;
 pub mod model;
 pub mod search;
 
-pub mod brute;
-pub mod plain;
+pub mod brute_force;
 pub mod random;
+pub mod reference;

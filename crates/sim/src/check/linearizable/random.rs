@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::check::linearizable::history::{Answer, Call, Event, History, Kind, Object, Phase, Standing};
-use crate::check::linearizable::plain::Objects;
+use crate::check::linearizable::reference::Objects;
 use crate::rng::Rng;
 
 /// The parameters for generating a random history of client operations.

@@ -1,0 +1,186 @@
+//! Checks that a user's state machine is deterministic. Nodes are compared with each other at equal indices, with the replies that
+//! clients received, and with fresh state machines that replay the whole log.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_raft::types::{Index, NodeId};
+
+use super::violation::Violation;
+use crate::rng::Rng;
+use crate::workload::user_machine::{Guest, Invitation, MAX_STATE_SHOWN_BYTES, Told};
+
+/// The recorded replies and states of the user's state machine in one run.
+#[derive(Debug)]
+pub(crate) struct Guests {
+    invitation: Invitation,
+    /// For each index: the first node that applied it, with that node's reply and state.
+    first: BTreeMap<Index, (NodeId, Told)>,
+    /// The random generator that decides after which commands the final check restores a state machine from its snapshot.
+    restores: Rng,
+}
+
+impl Guests {
+    /// Creates the determinism check for a user's state machine. No replies or states are recorded yet.
+    pub(crate) fn new(invitation: Invitation, seed: u64) -> Guests {
+        Guests { invitation, first: BTreeMap::new(), restores: Rng::stream(seed, "restored guests") }
+    }
+
+    /// The functions that create an instance of the user's state machine.
+    pub(crate) fn invitation(&self) -> &Invitation {
+        &self.invitation
+    }
+
+    /// Compares a node's result for a command with the result of the first node that applied the command.
+    ///
+    /// # Errors
+    /// When the reply or the state differs from that of another node, or the state machine broke a rule such as its invariant.
+    pub(crate) fn on_told(&mut self, node: NodeId, told: &Told) -> Result<(), Violation> {
+        let index = told.context.entry.index;
+        match self.first.get(&index) {
+            Some((first, known)) => {
+                assert!(known.command == told.command, "one index holds one command");
+                let rules = ["every node gives the same reply", "every node has the same state"];
+                let earlier = if *first == node { " in an earlier life" } else { "" };
+                self.compare(rules, (&format!("{first}{earlier}"), known), (&node.to_string(), told))?;
+            }
+            None => {
+                self.first.insert(index, (node, told.clone()));
+            }
+        }
+        match &told.broken {
+            Some(broken) => Err(self.violation(broken.rule, told, &format!("on {node}: {}", broken.what))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the reply that a client received for the command at `index`.
+    ///
+    /// # Errors
+    /// When the client's reply differs from the reply that the nodes computed.
+    pub(crate) fn on_acknowledged(&self, client: &str, index: Index, reply: &Bytes) -> Result<(), Violation> {
+        let (node, told) = self.first.get(&index).expect("what is acknowledged was applied by some node");
+        if told.reply.as_ref() == Some(reply) {
+            return Ok(());
+        }
+        let (replied, was_told) = (self.reply(told.reply.as_ref()), self.reply(Some(reply)));
+        let what = format!("{client} was told {was_told}, and {node} replied {replied}");
+        Err(self.violation("an acknowledged reply is the one that the log gives", told, &what))
+    }
+
+    /// Replays the whole log on two new state machines. The first runs without interruption. At random points, the second takes a snapshot and
+    /// restores itself from that snapshot.
+    ///
+    /// # Errors
+    /// When a reply or the state in a replay differs from that of the nodes.
+    pub(crate) fn check_final(&mut self) -> Result<(), Violation> {
+        let mut restores = self.restores.clone();
+        let mut alone = Guest::new(self.invitation.clone(), "a run of the log alone".into());
+        let mut restored = Guest::new(self.invitation.clone(), "a restored machine".into());
+        let mut restored_at = Index(0);
+        for (place, (node, told)) in self.first.values().enumerate() {
+            let (node, index) = (node.to_string(), told.context.entry.index);
+            for guest in [&mut alone, &mut restored] {
+                guest.apply(&told.context, told.command.as_ref());
+            }
+            let again = |guest: &Guest| guest.told_from(place).first().cloned();
+            let expect = "each command that is applied is told";
+            let again = [again(&alone).expect(expect), again(&restored).expect(expect)];
+            let rules = [
+                "the log in order gives the replies of the nodes",
+                "the log in order gives the state of the nodes",
+            ];
+            self.compare(rules, (&node, told), ("a fresh machine, alone,", &again[0]))?;
+            let rules = ["a restored machine goes on as the one that wrote the snapshot"; 2];
+            let who = format!("a machine restored after index {restored_at}");
+            self.compare(rules, (&node, told), (&who, &again[1]))?;
+            if restores.chance(RESTORES_PER_MILLE) {
+                restored_at = index;
+                let snapshot = restored.snapshot().cloned();
+                restored.restore(snapshot).map_err(|error| {
+                    let what = format!("after it, the machine does not take its own snapshot: {error}");
+                    self.violation("a snapshot can be restored", told, &what)
+                })?;
+                if restored.wake_at_ms != told.wake_at_ms {
+                    let what = format!(
+                        "`wake_at_ms` is {:?}, and {:?} after `restore`",
+                        told.wake_at_ms, restored.wake_at_ms
+                    );
+                    return Err(self.violation("a snapshot keeps the timers", told, &what));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A line of the trace about one command.
+    pub(crate) fn describe(&self, told: &Told) -> String {
+        let (command, reply) = (self.invitation.show(told.command.as_ref()), self.reply(told.reply.as_ref()));
+        format!("{} {command} -> {reply}", told.context.entry)
+    }
+
+    /// Compares two results of one command. Reports `rules[0]` if the replies differ, and `rules[1]` if the states differ.
+    fn compare(
+        &self,
+        rules: [&'static str; 2],
+        first: (&str, &Told),
+        second: (&str, &Told),
+    ) -> Result<(), Violation> {
+        let ((who, one), (other, two)) = (first, second);
+        if one.reply != two.reply {
+            let (one_reply, two_reply) = (self.reply(one.reply.as_ref()), self.reply(two.reply.as_ref()));
+            let what = format!("{who} replied {one_reply}, {other} replied {two_reply}");
+            return Err(self.violation(rules[0], one, &what));
+        }
+        if one.wake_at_ms != two.wake_at_ms {
+            let what = format!(
+                "`wake_at_ms` of {who} is {:?}, that of {other} {:?}",
+                one.wake_at_ms, two.wake_at_ms
+            );
+            return Err(self.violation(rules[1], one, &what));
+        }
+        if one.state_hash != two.state_hash {
+            let reply = self.reply(one.reply.as_ref());
+            let (one_state, two_state) = (state(&one.state_shown), state(&two.state_shown));
+            let what = format!(
+                "both replied {reply}, but\n  {who} then had {one_state}\n  {other} then had {two_state}"
+            );
+            return Err(self.violation(rules[1], one, &what));
+        }
+        Ok(())
+    }
+
+    fn reply(&self, reply: Option<&Bytes>) -> String {
+        reply.map_or_else(|| "nothing".to_owned(), self.invitation.show_reply)
+    }
+
+    /// Builds the report for a violation of `rule`. The report shows the command that caused the violation and the last commands before it.
+    fn violation(&self, rule: &'static str, told: &Told, what: &str) -> Violation {
+        let command = self.invitation.show(told.command.as_ref());
+        let mut text = format!("at {}, {command}: {what}", told.context.entry);
+        let before = self.first.range(..told.context.entry.index).rev().take(BEFORE_SHOWN);
+        let before: Vec<_> = before.map(|(_, (_, told))| self.describe(told)).collect();
+        if !before.is_empty() {
+            text.push_str("\n  the commands before it:");
+        }
+        for line in before.iter().rev() {
+            text.push_str(&format!("\n    {line}"));
+        }
+        Violation::safety(rule, text)
+    }
+}
+
+/// Formats the first bytes of a state for a message. Binary data is escaped.
+fn state(bytes: &Bytes) -> String {
+    let shown = match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        Ok(_) | Err(_) => bytes.escape_ascii().to_string(),
+    };
+    if bytes.len() < MAX_STATE_SHOWN_BYTES { shown } else { shown + " …" }
+}
+
+/// The probability, in thousandths, that the final check restores a state machine from its snapshot after a command.
+const RESTORES_PER_MILLE: u64 = 100;
+
+/// A failure report shows the failing command and up to this many commands before it.
+const BEFORE_SHOWN: usize = 6;

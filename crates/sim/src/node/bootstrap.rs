@@ -1,0 +1,145 @@
+//! A node with an empty disk runs the production bootstrap protocol. Probes, replies and the write of the outcome are separate events, and in some
+//! runs nodes start late, crash or lose their disks between any two of them.
+
+use std::collections::BTreeMap;
+
+use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, Probe, ProbeReply};
+use quorate_raft::types::NodeId;
+use quorate_wal::{DataDir, LogError, NodeRecord};
+
+use super::{Member, STOPPED_PAUSE_US};
+use crate::check::Violation;
+use crate::faults::wipes;
+use crate::runner::profile::SECOND_US;
+use crate::world::env::Scene;
+use crate::world::event::{Event, Life};
+
+/// A process that belongs to no cluster yet.
+pub(super) struct Bootstrapping {
+    life: Life,
+    record: NodeRecord,
+    state: Bootstrap,
+}
+
+/// One step of the bootstrap of the process `life`.
+#[derive(Debug)]
+pub struct Step {
+    life: Life,
+    action: Action,
+}
+
+#[derive(Debug)]
+enum Action {
+    /// The process persists its decision, or probes all other initial members.
+    Poll,
+    /// Its probe arrives at `to`.
+    Probe { to: NodeId, probe: Probe },
+    /// The reply of `from` arrives.
+    Reply { from: NodeId, probe: Probe, reply: ProbeReply },
+}
+
+impl Member {
+    /// Begins the bootstrap if this is an initial member whose disk names no cluster. Returns whether it did. `fresh` is 128 random bits.
+    pub(super) fn begin_bootstrap(
+        &mut self,
+        scene: &mut Scene,
+        life: Life,
+        fresh: u128,
+    ) -> Result<bool, LogError> {
+        if !scene.voters.contains(&self.node) {
+            return Ok(false);
+        }
+        let record = NodeRecord::open_or_create(&DataDir::open(self.disk.clone())?, self.node, fresh)?;
+        if record.cluster.is_some() {
+            return Ok(false);
+        }
+        let mut state = Bootstrap::new(BootstrapConfig {
+            node: self.node,
+            incarnation: record.incarnation,
+            token: TOKEN,
+            members: scene.voters.iter().copied().collect(),
+            random: fresh << 32,
+        });
+        state.allow_forming();
+        self.bootstrapping = Some(Bootstrapping { life, record, state });
+        scene.mark(self.node, || format!("starts life {} without a cluster", life.number));
+        schedule(scene, life, Action::Poll);
+        Ok(true)
+    }
+
+    fn answer_probe(&mut self, probe: &Probe) -> Option<ProbeReply> {
+        match (&mut self.bootstrapping, &self.running) {
+            (Some(process), _) => Some(process.state.on_probe(probe)),
+            (None, Some(running)) => Some(Bootstrap::member(running.cluster().clone()).on_probe(probe)),
+            (None, None) => None,
+        }
+    }
+
+    fn poll(&mut self, scene: &mut Scene, life: Life) -> Result<(), Violation> {
+        let Some(process) = self.bootstrapping.as_ref().filter(|process| process.life == life) else {
+            return Ok(());
+        };
+        let Some(cluster) = process.state.decision() else {
+            let probe = process.state.probe().expect("a node without a decision probes");
+            for to in scene.voters.clone().into_iter().filter(|to| *to != self.node) {
+                schedule(scene, life, Action::Probe { to, probe });
+            }
+            scene.after(POLL_US, Event::Bootstrap(Box::new(Step { life, action: Action::Poll })));
+            return Ok(());
+        };
+        scene.mark(self.node, || format!("decides on cluster {}", cluster.id));
+        let written =
+            DataDir::open(self.disk.clone()).and_then(|dir| process.record.bootstrap(&dir, cluster));
+        if written.is_err() {
+            self.crash(scene, false);
+            scene.after(STOPPED_PAUSE_US, Event::Restart(self.node));
+            return Ok(());
+        }
+        self.bootstrapping = None;
+        self.run(scene, life)
+    }
+}
+
+/// Executes one step, and perhaps a fault after it.
+///
+/// # Errors
+/// When a node starts in another cluster than its peers, or with a log that it must not have.
+pub(crate) fn step(
+    scene: &mut Scene,
+    members: &mut BTreeMap<NodeId, Member>,
+    Step { life, action }: Step,
+) -> Result<(), Violation> {
+    let node = if let Action::Probe { to, .. } = action { to } else { life.node };
+    act(scene, members.get_mut(&node).expect("events name members only"), life, action)?;
+    wipes::disturb_bootstrap(scene, members);
+    Ok(())
+}
+
+fn act(scene: &mut Scene, member: &mut Member, life: Life, action: Action) -> Result<(), Violation> {
+    match action {
+        Action::Poll => member.poll(scene, life)?,
+        Action::Probe { to, probe } => {
+            let is_connected = scene.network.carries(life.node, to) && scene.network.carries(to, life.node);
+            if is_connected && let Some(reply) = member.answer_probe(&probe) {
+                schedule(scene, life, Action::Reply { from: to, probe, reply });
+            }
+        }
+        Action::Reply { from, probe, reply } => {
+            if let Some(process) = member.bootstrapping.as_mut().filter(|process| process.life == life) {
+                process.state.on_reply(from, &probe, reply);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn schedule(scene: &mut Scene, life: Life, action: Action) {
+    let straggles = scene.is_faulty() && scene.wipes.is_rough && scene.wipes.rng.chance(400);
+    let delay_us = scene.wipes.rng.between(50, if straggles { SECOND_US / 5 } else { 500 });
+    scene.after(delay_us, Event::Bootstrap(Box::new(Step { life, action })));
+}
+
+/// The hash of the cluster token of all simulated nodes.
+const TOKEN: u128 = 1;
+/// The pause between two probes, in microseconds.
+const POLL_US: u64 = 10_000;

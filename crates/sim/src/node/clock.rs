@@ -1,0 +1,165 @@
+//! A node's clock, and the ticks that it gives to the running node. As in production, an idle node sleeps until its next deadline or
+//! input. Then it gets all elapsed ticks at once, before the input.
+
+use crate::world::env::Scene;
+use crate::world::event::{Event, Life};
+
+/// A clock that may run fast or slow, or stand still for a while. It never goes back.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct Clock {
+    /// The rate of the clock, in thousandths of true time.
+    pub(crate) per_mille: u64,
+    /// The reading of the clock at the true time `since_us`.
+    shown_us: u64,
+    /// The true time at which the clock starts to run. Before that time the clock shows `shown_us`.
+    pub(crate) since_us: u64,
+}
+
+impl Clock {
+    /// Creates a clock that runs from the start of the simulation. `per_mille` is its rate; 1000 is an accurate clock.
+    pub(crate) fn new(per_mille: u64) -> Clock {
+        assert!(per_mille > 0, "a clock that stands still never starts an election");
+        Clock { per_mille, shown_us: 0, since_us: 0 }
+    }
+
+    /// The reading of the clock at the true time `now_us`, in microseconds.
+    pub(crate) fn shows(&self, now_us: u64) -> u64 {
+        self.shown_us + now_us.saturating_sub(self.since_us) * self.per_mille / 1000
+    }
+
+    /// The earliest simulation time at which this clock shows `shown_us`.
+    fn when(&self, shown_us: u64) -> u64 {
+        self.since_us + (shown_us.saturating_sub(self.shown_us) * 1000).div_ceil(self.per_mille)
+    }
+
+    /// Stops the clock until `since_us`. After that the clock runs at the rate `per_mille`.
+    pub(crate) fn set(&mut self, now_us: u64, since_us: u64, per_mille: u64) {
+        assert!(since_us >= now_us, "a clock is changed now or later");
+        assert!(per_mille > 0, "a clock that stands still for good never starts an election");
+        *self = Clock { per_mille, shown_us: self.shows(now_us), since_us };
+    }
+}
+
+/// Generates the ticks of a node, from one start to the next crash.
+#[derive(Debug)]
+pub(crate) struct Timer {
+    life: Life,
+    clock: Clock,
+    /// The clock reading at which the node's next tick is due.
+    next_tick_us: u64,
+    /// The number of upcoming ticks that the node may sleep through. The tick after them is the node's deadline.
+    skips: u64,
+    /// The time of the node's scheduled alarm, if there is an alarm.
+    alarm_us: Option<u64>,
+}
+
+impl Timer {
+    /// The first tick comes a whole tick after the start.
+    pub(crate) fn start(life: Life, clock: Clock, now_us: u64) -> Timer {
+        Timer { life, clock, next_tick_us: clock.shows(now_us) + TICK_US, skips: 0, alarm_us: None }
+    }
+
+    /// Returns the number of ticks that have elapsed since the last call.
+    pub(crate) fn take_ticks(&mut self, now_us: u64) -> u64 {
+        let shown_us = self.clock.shows(now_us);
+        if shown_us < self.next_tick_us {
+            return 0;
+        }
+        let ticks = 1 + (shown_us - self.next_tick_us) / TICK_US;
+        self.next_tick_us += ticks * TICK_US;
+        self.skips = self.skips.saturating_sub(ticks);
+        ticks
+    }
+
+    /// Sets the node's deadline to `ticks` ticks after the last delivered tick, and schedules an alarm for it.
+    pub(crate) fn set_deadline(&mut self, scene: &mut Scene, ticks: u64) {
+        assert!(ticks > 0, "what is due was done in this turn");
+        self.skips = ticks - 1;
+        self.set_alarm(scene);
+    }
+
+    /// Handles an alarm. Returns true if it is the current alarm and the deadline is reached. If the deadline was postponed, sets a new alarm.
+    pub(crate) fn rings(&mut self, scene: &mut Scene) -> bool {
+        if self.alarm_us != Some(scene.now_us) {
+            return false;
+        }
+        self.alarm_us = None;
+        if self.deadline_us() <= scene.now_us {
+            return true;
+        }
+        self.set_alarm(scene);
+        false
+    }
+
+    /// Call this when the node's simulated clock pauses or changes its rate. It stores a copy of the new clock. If the node's deadline now comes
+    /// earlier, it schedules an earlier wake-up event.
+    pub(crate) fn on_clock(&mut self, scene: &mut Scene, clock: Clock) {
+        self.clock = clock;
+        self.set_alarm(scene);
+    }
+
+    /// Schedules an alarm for the deadline, unless an earlier alarm is set. Most deadlines are postponed many times, so this saves events.
+    fn set_alarm(&mut self, scene: &mut Scene) {
+        let at_us = self.deadline_us().max(scene.now_us);
+        if self.alarm_us.is_none_or(|alarm_us| at_us < alarm_us) {
+            self.alarm_us = Some(at_us);
+            scene.at(at_us, Event::Tick(self.life));
+        }
+    }
+
+    fn deadline_us(&self) -> u64 {
+        self.clock.when(self.next_tick_us.saturating_add(self.skips.saturating_mul(TICK_US)))
+    }
+}
+
+/// The length of a tick on an accurate clock, in microseconds.
+pub const TICK_US: u64 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+    use crate::runner::profile::Profile;
+    use crate::world::network::{Network, NetworkOptions};
+    use crate::world::trace::{Trace, TraceMode};
+    use quorate_raft::types::NodeId;
+
+    fn scene() -> Scene {
+        let network = Network::new(NetworkOptions::healthy(), Rng::stream(1, "network"));
+        Scene::new(1, Profile::draw(1), network, Trace::new(TraceMode::Off))
+    }
+
+    /// Runs the simulation's scheduled events until `timer` reaches its deadline. Returns the number of elapsed ticks and the simulated time in microseconds.
+    fn next_due(scene: &mut Scene, timer: &mut Timer) -> (u64, u64) {
+        loop {
+            assert!(scene.take_before(u64::MAX).is_some(), "there is always an alarm");
+            if timer.rings(scene) {
+                return (timer.take_ticks(scene.now_us), scene.now_us);
+            }
+        }
+    }
+
+    #[test]
+    fn a_deadline_comes_with_all_ticks_before_it_whatever_the_clock_does() {
+        let mut scene = scene();
+        let life = Life { node: NodeId::new(1), number: 1 };
+        let mut clock = Clock::new(1000);
+        let mut timer = Timer::start(life, clock, 0);
+        timer.set_deadline(&mut scene, 20);
+        assert_eq!(next_due(&mut scene, &mut timer), (20, 200_000));
+        // Set a deadline of 5 ticks, and then postpone it. Only the new deadline may be reported as due.
+        timer.set_deadline(&mut scene, 5);
+        assert_eq!(timer.take_ticks(235_000), 3);
+        timer.set_deadline(&mut scene, 10);
+        assert_eq!(next_due(&mut scene, &mut timer), (10, 330_000));
+        // A clock that runs faster brings the deadline nearer, a clock that stands still moves it away.
+        timer.set_deadline(&mut scene, 10);
+        clock.set(330_000, 330_000, 2000);
+        timer.on_clock(&mut scene, clock);
+        assert_eq!(next_due(&mut scene, &mut timer), (10, 380_000));
+        timer.set_deadline(&mut scene, 2);
+        clock.set(380_000, 500_000, 1000);
+        timer.on_clock(&mut scene, clock);
+        assert_eq!(next_due(&mut scene, &mut timer), (2, 520_000));
+    }
+}

@@ -1,0 +1,63 @@
+//! The settings of a simulated node. Some are the production defaults. The others are fixed for the simulator, or chosen at random for each run (see
+//! `Profile`).
+
+use quorate_raft::config::Config;
+use quorate_replica::config::ReplicaConfig;
+
+use crate::node::clock::TICK_US;
+use crate::node::levels;
+use crate::rng::{HASH_START, hash_word};
+use crate::runner::profile::{Leases, Profile};
+use crate::world::event::Life;
+
+/// The Raft settings for one start of a node.
+pub(crate) fn core_config(life: Life, incarnation: u128, profile: &Profile) -> Config {
+    let limits = &profile.limits;
+    let config = Config {
+        seed: hash_word(hash_word(HASH_START, life.node.get()), life.number),
+        election_timeout_ticks: limits.election_timeout_ticks,
+        heartbeat_ticks: limits.heartbeat_ticks,
+        max_append_bytes: limits.max_append_bytes,
+        max_inflight_appends: limits.max_inflight_appends,
+        max_inflight_bytes: limits.max_inflight_bytes,
+        max_uncommitted_bytes: limits.max_uncommitted_bytes,
+        max_window_bytes: limits.max_window_bytes,
+        max_reads_len: limits.max_reads_len,
+        features: levels::max_level(life, profile),
+        priority: profile.priority(life.node),
+        seal_key: incarnation,
+        greeting_ticks: if life.number > 1 { limits.election_timeout_ticks } else { 0 },
+        ..Config::new(life.node)
+    };
+    let Leases { drift_percent, without } = limits.leases;
+    let config = if drift_percent > 0 && life.node.get() != without {
+        config.with_lease(limits.election_timeout_ticks * TICK_US, drift_percent)
+    } else {
+        config
+    };
+    config.validate().expect("a profile draws limits that fit together");
+    config
+}
+
+/// The replica's settings for one start of a node.
+pub(crate) fn replica_config(life: Life, profile: &Profile) -> ReplicaConfig {
+    // The seed is random for each start, as in production, so that the session ids of two starts do not collide.
+    let seed = hash_word(hash_word(HASH_START, life.node.get()), life.number);
+    let session = (u128::from(life.node.get()) << 64) | u128::from(seed >> 1);
+    let config = ReplicaConfig {
+        tick_us: TICK_US,
+        proposal_timeout_ticks: 200,
+        read_timeout_ticks: 200,
+        forward_retry_ticks: 20,
+        max_pending_bytes: profile.limits.max_pending_bytes,
+        max_apply_batch_bytes: profile.limits.max_apply_batch_bytes,
+        min_snapshot_log_bytes: profile.limits.min_snapshot_log_bytes,
+        min_snapshot_entries: profile.limits.min_snapshot_entries,
+        snapshot_retry_ticks: 50,
+        snapshot_pin_ticks: 500,
+        max_snapshot_pin_log_bytes: 1 << 20,
+        ..ReplicaConfig::new(session, seed)
+    };
+    config.validate().expect("a profile draws limits that fit together");
+    config
+}

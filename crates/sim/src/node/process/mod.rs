@@ -1,0 +1,682 @@
+//! A running node: the production replica, log and applier, over the simulated disk. This file replaces the async switchboard: it
+//! executes effects and feeds their results back as inputs. Turns, writes, syncs and applies are separate events with their own
+//! delays, so a crash can happen between any two.
+
+mod handshake;
+mod log_worker;
+mod rollback;
+mod snapshots;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use quorate_raft::message::Message;
+use quorate_raft::raft::Raft;
+use quorate_raft::ready::{Fact, Write};
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::status::Role;
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
+use quorate_replica::admin::AdminRequest;
+use quorate_replica::apply::Applier;
+use quorate_replica::apply::Divergence;
+use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
+use quorate_replica::input::{Input, Now, Ticket};
+use quorate_replica::replica::Replica;
+use quorate_replica::state_machine::Snapshot;
+use quorate_replica::wire;
+use quorate_replica::wire::PeerMessage;
+use quorate_wal::{Identity, Incoming, Log, LogError, ReadPlan, SnapshotWriter, Spare, Wanted};
+
+use self::rollback::Greeted;
+use crate::check::user_machine::Guests;
+use crate::check::{Seen, Violation};
+use crate::disk::{SimDisk, SimFile};
+use crate::node::clock::{Clock, Timer};
+use crate::node::config;
+use crate::node::levels;
+use crate::node::storage;
+use crate::runner::counters::{count_fact, describe_answer};
+use crate::workload::combined::Host;
+use crate::workload::ledger::Ledger;
+use crate::workload::request::{CLIENT_DELAY_US, Request, RequestKind, Response, ResponseKind};
+use crate::world::env::Scene;
+use crate::world::event::{Event, Fetch, Life, Work};
+use crate::world::format;
+use crate::world::network::{Arrivals, MessageKind, Parcel};
+
+/// The in-memory state of a running node. It is lost in a crash.
+pub(crate) struct Running {
+    pub(crate) life: Life,
+    replica: Replica,
+    pub(crate) log: Log<SimDisk>,
+    pub(crate) disk: SimDisk,
+    /// The incarnation of this node, and the incarnations that it has recorded for its peers.
+    identity: Identity<SimDisk>,
+    pub(crate) applier: Applier<Host>,
+    inbox: VecDeque<Input>,
+    turn_is_due: bool,
+    timer: Timer,
+    /// Writes that wait for the log worker.
+    pub(crate) writes: VecDeque<Write>,
+    /// Writes that are being written or synced.
+    pub(crate) writing: Vec<Write>,
+    pub(crate) log_is_busy: bool,
+    /// The preallocated file for the next log segment, until the log takes it. `Some(None)` if the disk had no space for the file.
+    pub(crate) spare: Option<Option<Spare<SimFile>>>,
+    /// Whether new writes are dropped: a write failed on a full disk, and the core has not reacted to that yet.
+    pub(crate) refuses: bool,
+    /// The first write that failed on a full disk. It is reported to the core after the earlier writes are synced.
+    pub(crate) refused: Option<WriteNumber>,
+    to_apply: VecDeque<ToApply>,
+    applier_is_busy: bool,
+    /// The state machine records a hash of its state after each command. This field counts the hashes already compared with those of other nodes.
+    pub(crate) fingerprints_seen: usize,
+    /// How many of the state machine's job records have been compared with the model in `check/jobs.rs`.
+    pub(crate) observed_seen: usize,
+    /// How many results of the user's state machine have been compared with those on other nodes.
+    told_seen: usize,
+    pub(crate) snapshots: SnapshotWork,
+    requests: BTreeMap<Ticket, Request>,
+    /// The pending operator requests, by ticket. The value is true for a leadership transfer, and false for a membership change.
+    cluster_tickets: BTreeMap<Ticket, bool>,
+    ticket_last: u64,
+    /// The replica's two read counters at the last update of the run's statistics: reads confirmed by the lease, and reads confirmed by a heartbeat round.
+    reads_counted: (u64, u64),
+    /// How many reads confirmed by heartbeat rounds have been checked.
+    reads_checked: u64,
+    status_line: String,
+    /// Whether this process must stop, because a peer has seen a newer process with the same node id.
+    is_superseded: bool,
+    /// Tracks whether peers have warned the node that it runs on an older copy of its disk.
+    greeted: Greeted,
+    /// The last vote that the node asked the log to write: term and candidate.
+    voted: Option<(Term, NodeId)>,
+}
+
+/// The snapshots that a node writes and receives (`snapshots.rs`).
+#[derive(Default)]
+pub(crate) struct SnapshotWork {
+    /// A snapshot that was taken and is not written yet.
+    pub(crate) taken: Option<(SnapshotMeta, Snapshot)>,
+    /// A snapshot that is written and not durable yet.
+    pub(crate) written: Option<SnapshotWriter<SimDisk>>,
+    /// The received snapshot chunks that wait to be stored, in order. `None` is a request to discard the chunks stored so far.
+    pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
+    /// Whether an event is already scheduled to store the next received snapshot chunk.
+    pub(crate) storing: bool,
+    /// The snapshot that the node is receiving from a peer, chunk by chunk.
+    pub(crate) incoming: Option<Incoming<SimDisk>>,
+}
+
+/// Whether a simulated node stops after an action, such as a turn or a disk operation, and why.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Stopped {
+    /// The node keeps running.
+    No,
+    /// The node stops because its disk failed.
+    Disk,
+    /// The simulator stops the node: it runs on an older copy of its disk, no peer has warned it, and it is about to give an unsafe vote.
+    Unaware,
+    /// The process stops itself, because a peer has seen a newer process with the same node id.
+    Superseded,
+    /// The node loses power now.
+    Power,
+    /// The node stops because its binary does not support the cluster's feature level.
+    Level,
+}
+
+/// Why a node did not start.
+pub(crate) enum NotStarted {
+    /// The log did not open.
+    Disk(LogError),
+    /// The log opened, but the recovered data breaks a rule.
+    Broken(Violation),
+    /// The node's binary does not support the feature level of the stored data.
+    Level,
+}
+
+enum ToApply {
+    Batch(ApplyBatch),
+    Read { ticket: Ticket },
+    TakeSnapshot { term: Term },
+    Restore { last: EntryId },
+}
+
+impl Running {
+    /// Opens the log and starts the node from it. `incarnation` is used only if the data directory is new.
+    pub(crate) fn start(
+        life: Life,
+        disk: SimDisk,
+        cluster: ClusterId,
+        incarnation: u128,
+        clock: Clock,
+        scene: &mut Scene,
+    ) -> Result<Running, NotStarted> {
+        let node = life.node;
+        let limits = &scene.profile.limits;
+        let max_level = levels::max_level(life, &scene.profile);
+        let opened = storage::open_directory(&disk, Wanted { cluster, node }, incarnation, limits, max_level);
+        let opened = opened.map_err(|error| {
+            if matches!(error, LogError::LevelTooNew(_)) {
+                NotStarted::Level
+            } else {
+                NotStarted::Disk(error)
+            }
+        })?;
+        let storage::Opened { log, stored, entries, identity } = opened;
+        scene.checks.on_start(node, &stored, &entries).map_err(NotStarted::Broken)?;
+        scene.mark(node, || {
+            let state = format::hard_state(stored.hard_state);
+            format!("starts life {} with {state}, last {}", life.number, stored.last)
+        });
+        let voted = stored.hard_state.vote.map(|vote| (stored.hard_state.term, vote));
+        let mut timer = Timer::start(life, clock, scene.now_us);
+        timer.set_deadline(scene, 1);
+        let invitation = scene.guests.as_ref().map(Guests::invitation);
+        let raft = Raft::new(config::core_config(life, identity.incarnation(), &scene.profile), stored);
+        let mut running = Running {
+            life,
+            replica: Replica::new(config::replica_config(life, &scene.profile), raft),
+            log,
+            disk,
+            identity,
+            applier: Applier::new(
+                Host::new(node, invitation),
+                max_level,
+                scene.profile.limits.tables.clone(),
+            ),
+            inbox: VecDeque::new(),
+            turn_is_due: false,
+            timer,
+            writes: VecDeque::new(),
+            writing: Vec::new(),
+            log_is_busy: false,
+            spare: None,
+            refuses: false,
+            refused: None,
+            to_apply: VecDeque::new(),
+            applier_is_busy: false,
+            fingerprints_seen: 0,
+            observed_seen: 0,
+            told_seen: 0,
+            snapshots: SnapshotWork::default(),
+            requests: BTreeMap::new(),
+            cluster_tickets: BTreeMap::new(),
+            ticket_last: 0,
+            reads_counted: (0, 0),
+            reads_checked: 0,
+            status_line: String::new(),
+            is_superseded: false,
+            greeted: Greeted::default(),
+            voted,
+        };
+        running.start_from_snapshot(scene)?;
+        running.connect(scene);
+        Ok(running)
+    }
+
+    pub(crate) fn life(&self) -> Life {
+        self.life
+    }
+
+    pub(crate) fn raft(&self) -> &Raft {
+        self.replica.raft()
+    }
+
+    /// Whether the node has damaged entries or a lost snapshot that are not repaired yet.
+    pub(crate) fn is_damaged(&self) -> bool {
+        let status = self.raft().status();
+        status.damaged_len > 0 || status.state_lost
+    }
+
+    pub(crate) fn state(&self) -> &Ledger {
+        self.applier.state().ledger()
+    }
+
+    /// Puts the elapsed ticks and then `input` into the inbox, and schedules a turn.
+    pub(crate) fn take(&mut self, scene: &mut Scene, input: Input) {
+        self.take_ticks(scene);
+        self.inbox.push_back(input);
+        self.wake(scene);
+    }
+
+    /// Handles a timer alarm: schedules a turn if the node's deadline is reached.
+    pub(crate) fn on_alarm(&mut self, scene: &mut Scene) {
+        if self.timer.rings(scene) {
+            self.take_ticks(scene);
+            self.wake(scene);
+        }
+    }
+
+    /// The node's clock was changed.
+    pub(crate) fn on_clock(&mut self, scene: &mut Scene, clock: Clock) {
+        self.timer.on_clock(scene, clock);
+    }
+
+    /// Puts the elapsed ticks into the node's inbox. Consecutive ticks are merged into one input that carries their number.
+    fn take_ticks(&mut self, scene: &Scene) {
+        let elapsed = self.timer.take_ticks(scene.now_us);
+        match self.inbox.back_mut() {
+            _ if elapsed == 0 => {}
+            Some(Input::Tick { elapsed: waiting }) => *waiting += elapsed,
+            Some(_) | None => self.inbox.push_back(Input::Tick { elapsed }),
+        }
+    }
+
+    fn wake(&mut self, scene: &mut Scene) {
+        if !self.turn_is_due {
+            self.turn_is_due = true;
+            let delay = scene.delays.between(1, scene.profile.limits.max_turn_delay_us);
+            scene.after(delay, Event::Work(self.life, Work::Turn));
+        }
+    }
+
+    /// Assigns a ticket to a client's request, and puts the request into the node's inbox.
+    pub(crate) fn on_request(&mut self, scene: &mut Scene, request: Request) {
+        self.ticket_last += 1;
+        let ticket = Ticket(self.ticket_last);
+        let input = match &request.kind {
+            RequestKind::Propose(command) => {
+                Input::Propose { ticket, command: command.clone(), explain: false, timeout_ticks: None }
+            }
+            RequestKind::Read { .. } => Input::Read { ticket },
+        };
+        self.requests.insert(ticket, request);
+        self.take(scene, input);
+    }
+
+    /// Assigns a ticket to an operator's request, and puts the request into the node's inbox.
+    pub(crate) fn on_cluster(&mut self, scene: &mut Scene, request: AdminRequest) {
+        self.ticket_last += 1;
+        let ticket = Ticket(self.ticket_last);
+        let is_transfer = matches!(request, AdminRequest::Transfer { .. });
+        self.cluster_tickets.insert(ticket, is_transfer);
+        self.take(scene, Input::Admin { ticket, request });
+    }
+
+    /// Runs one turn: gives the queued inputs to the replica, runs the checks, and executes the effects.
+    pub(crate) fn turn(&mut self, scene: &mut Scene, now: Now) -> Result<Stopped, Violation> {
+        self.turn_is_due = false;
+        self.take_ticks(scene);
+        let count = self.inbox.len().min(scene.profile.limits.max_turn_inputs);
+        scene.checks.on_wall(self.life.node, now.wall_ms);
+        self.replica.begin_turn(now);
+        let mut ticks = 0;
+        for input in self.inbox.drain(..count) {
+            if let Input::Tick { elapsed } = &input {
+                ticks += elapsed;
+            }
+            self.greeted.on_input(scene, self.replica.raft(), &input);
+            if let Input::Received { from, message: PeerMessage::Raft(envelope) } = &input {
+                let is_made_up =
+                    matches!(envelope.message, Message::HeartbeatResponse { round: MADE_UP_ROUND, .. });
+                let raft = self.replica.raft();
+                let leads = raft.role() == Role::Leader && raft.term() == envelope.term;
+                if leads && !is_made_up {
+                    scene.checks.on_answer(self.life.node, scene.now_us, envelope);
+                }
+                if let Message::HeartbeatResponse { round, loss, .. } = envelope.message
+                    && !is_made_up
+                {
+                    scene.checks.on_round_answered(self.life.node, envelope.term, *from, round, loss != 0);
+                }
+            }
+            self.replica.step(input);
+        }
+        let effects = self.replica.drain();
+        let write = effects
+            .iter()
+            .find_map(|effect| if let Effect::Persist(write) = effect { Some(write) } else { None });
+        let raft = self.replica.raft();
+        let node = self.life.node;
+        let vote = write.and_then(|write| write.hard_state);
+        let vote = vote.and_then(|state| Some((state.term, state.vote?)));
+        if let Some((term, candidate)) = vote
+            && self.voted.replace((term, candidate)) != vote
+            && scene.checks.breaks_promise(node, term, candidate)
+            && self.greeted.is_unaware(scene, raft, (term, candidate))?
+        {
+            return Ok(Stopped::Unaware);
+        }
+        let seen = Seen {
+            node,
+            term: raft.term(),
+            leads: raft.role() == Role::Leader,
+            commit: raft.commit_index(),
+            paused: raft.is_paused(),
+        };
+        scene.checks.on_turn(seen, write)?;
+        self.greeted.check_noticed(scene, raft)?;
+        scene.checks.on_ticks(seen, ticks, scene.profile.limits.election_timeout_ticks)?;
+        self.check_budgets(scene)?;
+        let reads_by_round = self.replica.metrics().reads_by_round;
+        if reads_by_round > self.reads_checked {
+            self.reads_checked = reads_by_round;
+            scene.checks.on_reads_by_round(node)?;
+        }
+        self.count_reads(scene);
+        self.trace_turn(scene);
+        for effect in effects {
+            self.carry_out(scene, effect)?;
+        }
+        if !self.inbox.is_empty() {
+            self.turn_is_due = true;
+            scene.after(1, Event::Work(self.life, Work::Turn));
+        }
+        self.timer.set_deadline(scene, self.replica.next_deadline_ticks());
+        Ok(if self.is_superseded { Stopped::Superseded } else { Stopped::No })
+    }
+
+    /// Checks the memory budgets of the node, and counts those that are full.
+    fn check_budgets(&self, scene: &mut Scene) -> Result<(), Violation> {
+        for name in scene.checks.budgets.on_turn(&self.replica, &scene.profile.limits)? {
+            scene.count(name);
+        }
+        Ok(())
+    }
+
+    /// In runs with leases, counts whether reads were confirmed by the lease or by a heartbeat round.
+    fn count_reads(&mut self, scene: &mut Scene) {
+        let metrics = self.replica.metrics();
+        let reads = (metrics.reads_by_lease, metrics.reads_by_round);
+        if reads == self.reads_counted || scene.profile.limits.leases.drift_percent == 0 {
+            return;
+        }
+        let name =
+            if reads.0 > self.reads_counted.0 { "lease: read" } else { "lease: none, read by a round" };
+        scene.count(name);
+        self.reads_counted = reads;
+    }
+
+    /// Adds the node's status line to the trace if the status has changed.
+    fn trace_turn(&mut self, scene: &mut Scene) {
+        if scene.trace.is_on() {
+            let line = self.replica.raft().status().to_string();
+            if line != self.status_line {
+                scene.line("", || line.clone());
+                let (now_us, node) = (scene.now_us, self.life.node);
+                // Remove the first word of the status line: it is the node's name.
+                let state = line.split_once(' ').map_or(line.as_str(), |(_, state)| state);
+                scene.trace.draw(|diagram| diagram.node(now_us, node, state.to_owned()));
+                self.status_line = line;
+            }
+        }
+    }
+
+    fn carry_out(&mut self, scene: &mut Scene, effect: Effect) -> Result<(), Violation> {
+        let node = self.life.node;
+        match effect {
+            Effect::Send { to, message } => self.send(scene, to, &message)?,
+            Effect::Persist(write) => {
+                scene.mark(node, || format::write(&write));
+                self.refuses &= !write.after_refusal;
+                if self.refuses {
+                    // The core issued this write before it learned that the disk is full, so the write is dropped.
+                    scene.checks.on_no_room(node, write.number);
+                } else {
+                    self.writes.push_back(write);
+                    self.wake_log(scene);
+                }
+            }
+            Effect::Apply(batch) => self.hand_to_applier(scene, ToApply::Batch(batch)),
+            Effect::Read { ticket, index, time_ms } => {
+                scene.checks.on_read(node, index, time_ms)?;
+                scene.line(node, || format!("may serve a read at {index}"));
+                self.hand_to_applier(scene, ToApply::Read { ticket });
+            }
+            Effect::Fetch { purpose, from, through, max_bytes } => {
+                scene.count("entries read back from the log");
+                let wanted = Fetch { purpose, from, through, max_bytes };
+                scene.after(50, Event::Work(self.life, Work::FetchPlan(wanted)));
+            }
+            Effect::TakeSnapshot { term } => self.hand_to_applier(scene, ToApply::TakeSnapshot { term }),
+            Effect::Restore { last } => self.hand_to_applier(scene, ToApply::Restore { last }),
+            Effect::Compact { through, keep } => {
+                let delay = scene.delays.between(10, 2_000);
+                scene.after(delay, Event::Work(self.life, Work::Compact { through, keep }));
+            }
+            Effect::ReadChunk { to, last, chunk } => {
+                let delay = scene.delays.between(20, 500);
+                scene.after(delay, Event::Work(self.life, Work::ReadChunk { to, last, chunk }));
+            }
+            Effect::StoreChunk { chunk, bytes } => self.store_chunk(scene, Some((chunk, bytes))),
+            Effect::DiscardSnapshot => self.store_chunk(scene, None),
+            Effect::Respond { ticket, response: answered } => {
+                self.respond(scene, ticket, ResponseKind::Proposed(answered.outcome));
+            }
+            Effect::RejectRead { ticket, .. } => self.respond(scene, ticket, ResponseKind::Refused),
+            Effect::Diverged(Divergence { index, from, outvoted }) => {
+                self.note_difference(scene, index, &from, outvoted)?;
+            }
+            Effect::RespondAdmin { ticket, result } => {
+                let is_transfer = self.cluster_tickets.remove(&ticket);
+                let is_transfer = is_transfer.expect("each ticket is answered exactly once");
+                scene.line(node, || format!("{ticket:?}: {result:?}"));
+                scene.count(describe_answer(is_transfer, &result));
+            }
+            Effect::RaiseStartNumber { known } => {
+                // Reconnect with a start number above the number that the peer knows. If storing it fails, the peer will refuse the node again.
+                if self.identity.start_above(known, scene.delays.next_u64()).is_ok() {
+                    self.connect(scene);
+                }
+            }
+            Effect::Superseded { by } => {
+                scene.mark(node, || format!("stops: {by} knows a newer process"));
+                self.is_superseded = true;
+            }
+            Effect::Traced(_) => {}
+            Effect::Fact(fact) => self.note_fact(scene, &fact)?,
+        }
+        Ok(())
+    }
+
+    /// Handles a node's report that its state hash differs from those of the peers `from`. That is a violation, unless an attacker forged the hash.
+    fn note_difference(
+        &self,
+        scene: &mut Scene,
+        index: Index,
+        from: &[NodeId],
+        outvoted: bool,
+    ) -> Result<(), Violation> {
+        // A forged state hash must not convince the node that its own state is wrong (`outvoted`), unless the cluster has only one voter.
+        let is_bearable = !outvoted || self.replica.raft().membership().voters.len() == 1;
+        if is_bearable && from.iter().all(|peer| scene.hostile == Some(*peer)) {
+            scene.count("hostile: forged state marks");
+            return Ok(());
+        }
+        let what = format!("{} differs at {index} from {from:?}, outvoted: {outvoted}", self.life.node);
+        Err(Violation::safety("all state machines do the same with the same entries", what))
+    }
+
+    fn note_fact(&self, scene: &mut Scene, fact: &Fact) -> Result<(), Violation> {
+        let node = self.life.node;
+        if let Fact::Ignored { from, reason } = fact
+            // A node must never reject a peer's message as invalid, unless a simulated attacker forges messages in the name of either node. The
+            // attacker can send invalid messages, and can cause responses to requests that the real node never sent.
+            && scene.hostile.is_none_or(|hostile| hostile != *from && hostile != node)
+        {
+            let what = format!("{node} refuses a message of {from}: {reason}");
+            return Err(Violation::safety("no message of a correct node is refused", what));
+        }
+        if scene.profile.calm && matches!(fact, Fact::VoteWithheld { from, .. } if *from == node) {
+            let what = format!("{node} was asked to take over and may not vote yet");
+            return Err(Violation::liveness("a successor may vote", what));
+        }
+        if let Fact::CaughtUp { .. } = fact {
+            self.connect(scene);
+        }
+        count_fact(scene, fact);
+        scene.line(node, || format!("{fact:?}"));
+        Ok(())
+    }
+
+    /// Looks up the positions of the wanted entries in the log. The entries are read in a later event, while writes continue.
+    pub(crate) fn plan(&mut self, scene: &mut Scene, wanted: Fetch) -> Stopped {
+        let Fetch { purpose, from, through, max_bytes } = wanted;
+        match self.log.plan(from, through, max_bytes) {
+            Some(plan) => {
+                let delay = scene.delays.between(50, 2_000);
+                scene.after(delay, Event::Work(self.life, Work::FetchRead { purpose, plan: Box::new(plan) }));
+            }
+            // The wanted entries have been compacted.
+            None if from <= self.log.base().index => {
+                self.take(scene, Input::Fetched { purpose, entries: Vec::new() });
+            }
+            // The wanted entries are not written yet: retry later.
+            None => scene.after(1_000, Event::Work(self.life, Work::FetchPlan(wanted))),
+        }
+        Stopped::No
+    }
+
+    /// Reads the log entries that `plan` lists from the disk, and gives them to the replica.
+    pub(crate) fn read_back(&mut self, scene: &mut Scene, purpose: FetchPurpose, plan: &ReadPlan) -> Stopped {
+        match plan.read(&self.disk) {
+            Ok(entries) => {
+                self.take(scene, Input::Fetched { purpose, entries });
+                Stopped::No
+            }
+            Err(LogError::Compacted { .. }) => {
+                scene.count("entries compacted before they were read back");
+                self.take(scene, Input::Fetched { purpose, entries: Vec::new() });
+                Stopped::No
+            }
+            Err(error) => {
+                scene.mark(self.life.node, || format!("stops: {error}"));
+                Stopped::Disk
+            }
+        }
+    }
+
+    /// Executes the applier's next task: applies a batch, serves a read, or takes or restores a snapshot.
+    pub(crate) fn apply_next(&mut self, scene: &mut Scene) -> Result<Stopped, Violation> {
+        self.applier_is_busy = false;
+        let mut stopped = Stopped::No;
+        match self.to_apply.pop_front() {
+            Some(ToApply::Batch(batch)) => stopped = self.apply(scene, batch)?,
+            Some(ToApply::Read { ticket }) => {
+                let saw = self.state().last().index;
+                let len = match self.requests.get(&ticket).map(|request| &request.kind) {
+                    Some(RequestKind::Read { list }) => self.state().list(*list).len(),
+                    Some(RequestKind::Propose(_)) | None => 0,
+                };
+                self.respond(scene, ticket, ResponseKind::Read { saw, list_len: len });
+            }
+            Some(ToApply::TakeSnapshot { term }) => self.take_snapshot(scene, term)?,
+            Some(ToApply::Restore { last }) => stopped = self.restore(scene, last)?,
+            None => {}
+        }
+        self.wake_applier(scene);
+        Ok(stopped)
+    }
+
+    fn apply(&mut self, scene: &mut Scene, batch: ApplyBatch) -> Result<Stopped, Violation> {
+        let node = self.life.node;
+        scene.checks.on_apply(node, &batch.entries)?;
+        let level = self.applier.level();
+        let applied = self.applier.apply(batch);
+        if levels::count(scene, node, self.applier.level() != level, applied.too_new) {
+            return Ok(Stopped::Level);
+        }
+        let through = scene.checks.applied(node);
+        scene.mark(node, || format!("apply ..{through}"));
+        let state = self.applier.state().ledger();
+        for (index, fingerprint) in state.fingerprints_from(self.fingerprints_seen) {
+            scene.checks.on_state(node, *index, *fingerprint)?;
+        }
+        self.fingerprints_seen = state.fingerprints_len();
+        for observed in state.observed_from(self.observed_seen) {
+            scene.checks.jobs.on_applied(observed)?;
+        }
+        self.observed_seen = state.observed_len();
+        self.compare_guest(scene)?;
+        for answer in applied.responses {
+            self.respond(scene, answer.ticket, ResponseKind::Proposed(answer.outcome));
+        }
+        self.take(scene, applied.report);
+        Ok(Stopped::No)
+    }
+
+    /// Compares the replies and states of the user's state machine, if there is one, with those on other nodes.
+    fn compare_guest(&mut self, scene: &mut Scene) -> Result<(), Violation> {
+        let (Some(guests), Some(guest)) = (&mut scene.guests, self.applier.state().guest()) else {
+            return Ok(());
+        };
+        for told in guest.told_from(self.told_seen) {
+            scene.trace.line(scene.now_us, self.life.node, || format!("applied {}", guests.describe(told)));
+            guests.on_told(self.life.node, told)?;
+        }
+        self.told_seen = guest.told_len();
+        Ok(())
+    }
+
+    fn respond(&mut self, scene: &mut Scene, ticket: Ticket, kind: ResponseKind) {
+        let request = self.requests.remove(&ticket).expect("each ticket is answered exactly once");
+        scene.after(CLIENT_DELAY_US, Event::Response(Response { request: request.name, kind }));
+    }
+
+    /// Gives a message to the network: encoded here, decoded where it arrives.
+    pub(crate) fn send(&self, scene: &mut Scene, to: NodeId, message: &PeerMessage) -> Result<(), Violation> {
+        let from = self.life.node;
+        if !scene.doubles.is_linked(self.life, to) {
+            return Ok(());
+        }
+        if let PeerMessage::Raft(envelope) = message {
+            assert!(envelope.from == from && envelope.to == to, "an envelope carries its true addresses");
+            scene.checks.on_sent(envelope)?;
+            scene.checks.on_heartbeat(envelope, scene.now_us, self.log.base().index)?;
+        }
+        let (kind, body) = wire::encode(message);
+        let parcel = Parcel { from, to, kind: MessageKind::of(message), len: body.len() };
+        let (sent_us, cluster) = (scene.now_us, self.cluster().id);
+        let arrivals = scene.network.judge(sent_us, parcel);
+        self.trace_message(scene, to, message, arrivals);
+        let Arrivals { first: Some(first_us), copy } = arrivals else { return Ok(()) };
+        let arrival = |body| Event::Arrive { from: self.life, to, kind, body, sent_us, cluster };
+        // Clone the body only for a duplicate: a move is cheaper, and nearly all messages arrive once.
+        let repeated = copy.map(|copy_us| (copy_us, body.clone()));
+        scene.at(first_us, arrival(body));
+        if let Some((copy_us, body)) = repeated {
+            scene.at(copy_us, arrival(body));
+        }
+        Ok(())
+    }
+
+    fn trace_message(&self, scene: &mut Scene, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
+        if !scene.trace.is_on() {
+            return;
+        }
+        let (from, now_us) = (self.life.node, scene.now_us);
+        let (kind, what) = format::message(message);
+        let arrival = match (arrivals.first, arrivals.copy) {
+            (None, _) => "LOST".to_string(),
+            (Some(one), None) => format!("+{} us", one - now_us),
+            (Some(first), Some(copy)) => format!("+{} us and again +{} us", first - now_us, copy - now_us),
+        };
+        scene.line(from, || format!("-> {to} {kind} {what}  {arrival}"));
+        scene.trace.draw(|diagram| diagram.message(now_us, (from, to), (kind, what), arrivals));
+    }
+
+    pub(crate) fn wake_log(&mut self, scene: &mut Scene) {
+        if !self.log_is_busy && !self.writes.is_empty() {
+            self.log_is_busy = true;
+            let delay = scene.delays.between(1, 50);
+            scene.after(delay, Event::Work(self.life, Work::LogWrite));
+        }
+    }
+
+    fn hand_to_applier(&mut self, scene: &mut Scene, work: ToApply) {
+        self.to_apply.push_back(work);
+        self.wake_applier(scene);
+    }
+
+    fn wake_applier(&mut self, scene: &mut Scene) {
+        if !self.applier_is_busy && !self.to_apply.is_empty() {
+            self.applier_is_busy = true;
+            let delay = scene.delays.between(1, 100);
+            scene.after(delay, Event::Work(self.life, Work::Apply));
+        }
+    }
+}
+
+/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it (`faults/hostile.rs`).
+pub(crate) const MADE_UP_ROUND: u64 = 1 << 61;

@@ -1,0 +1,341 @@
+//! Tests a user's state machine in the simulator, with the same faults and checks as the built-in workload. Every node runs the user's
+//! state machine. Start with this file; `guest.rs` erases the machine's types, and `check/guests.rs` has the rules.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_replica::state_machine::{Codec, Context, MIN_FEATURE_LEVEL, StateMachine};
+
+use crate::rng::Rng;
+use crate::runner::outcome::{Ended, attempt};
+use crate::runner::profile::{Profile, SECOND_US};
+use crate::workload::user_machine::{Broken, Done, Invitation, Machine};
+use crate::world::trace::{LEGEND, Trace, TraceMode};
+use crate::world::{Report, World};
+
+/// Runs a state machine on simulated clusters, one for each seed, until a rule is broken.
+///
+/// Each seed draws a cluster of one to five nodes with up to eight clients and a mix of faults: loss of power, kills, partitions, lost
+/// and late messages, failing disks. Every write of a client carries a command of the machine. The following rules must hold:
+///
+/// - all nodes give the same reply to the same command, and have the same state after it;
+/// - a client receives the reply that the nodes computed for its command;
+/// - a fresh machine that replays the log gives the same replies and has the same states;
+/// - so does a machine that is restored from its own snapshot again and again;
+/// - timers fire as in a real cluster, these rules also hold for `wake`, and a restored machine has the same next timer;
+/// - commands and replies are unchanged after encoding and decoding;
+/// - the [`invariant`](Self::invariant), after each command;
+/// - and all rules of the engine itself.
+///
+/// ```
+/// # use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
+/// # use quorate_sim::Simulation;
+/// # #[derive(Default)]
+/// # struct Counter(u64);
+/// # impl StateMachine for Counter {
+/// #     type Command = u64;
+/// #     type Reply = u64;
+/// #     fn apply(&mut self, _: &Context, add: u64) -> u64 { self.0 += add; self.0 }
+/// #     fn snapshot(&self, _level: u16) -> Snapshot { let n = self.0; Box::new(move |out| out.write_all(&n.to_le_bytes())) }
+/// #     fn restore(&mut self, source: &mut dyn std::io::Read) -> std::io::Result<()> {
+/// #         let mut bytes = [0; 8];
+/// #         source.read_exact(&mut bytes)?;
+/// #         self.0 = u64::from_le_bytes(bytes);
+/// #         Ok(())
+/// #     }
+/// # }
+/// Simulation::new(Counter::default, |chance| chance.below(100)).seeds(1..=2).check();
+/// ```
+///
+/// A seed reproduces every decision of the simulator. Other inputs of a state machine, such as hash map order or the system clock, are
+/// not simulated. They are detected when they affect a reply or the state, and the failure may differ when the seed is repeated.
+pub struct Simulation<S: StateMachine> {
+    machine: Arc<dyn Fn() -> S + Send + Sync>,
+    command: Arc<Draw<S::Command>>,
+    state: Option<Arc<Look<S, String>>>,
+    invariant: Option<Arc<Look<S, Result<(), String>>>>,
+    seeds: RangeInclusive<u64>,
+    seconds: u64,
+}
+
+/// A function that generates a random command.
+type Draw<C> = dyn Fn(&mut Rng) -> C + Send + Sync;
+
+/// A function that inspects a state machine.
+type Look<S, T> = dyn Fn(&S) -> T + Send + Sync;
+
+/// The report for the first seed that broke a rule.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// The seed of the failing run.
+    pub seed: u64,
+    /// How many seeds were run, this one included.
+    pub runs: u64,
+    /// The broken rule, the entry at which it broke, and the preceding commands.
+    pub story: String,
+    /// Whether the same seed ended in the same way when it was run once more.
+    pub repeats: bool,
+    /// The process exit code for this failure: 10 for a panic, 11 for a broken safety rule, 12 for no progress. The simulator's subcommands use the same codes.
+    pub exit_code: u8,
+}
+
+impl<S> Simulation<S>
+where
+    S: StateMachine,
+    S::Command: fmt::Debug,
+    S::Reply: fmt::Debug,
+{
+    /// `machine` creates a state machine in its initial state. `command` generates a client's command, and must use only the random
+    /// generator that it is given.
+    pub fn new(
+        machine: impl Fn() -> S + Send + Sync + 'static,
+        command: impl Fn(&mut Rng) -> S::Command + Send + Sync + 'static,
+    ) -> Simulation<S> {
+        Simulation {
+            machine: Arc::new(machine),
+            command: Arc::new(command),
+            state: None,
+            invariant: None,
+            seeds: 1..=SEEDS,
+            seconds: SECONDS,
+        }
+    }
+
+    /// Sets the seeds to run. The default is 1 to 100.
+    ///
+    /// # Panics
+    /// If the range of seeds is empty.
+    #[must_use]
+    pub fn seeds(mut self, seeds: RangeInclusive<u64>) -> Simulation<S> {
+        assert!(!seeds.is_empty(), "a simulation has at least one seed");
+        self.seeds = seeds;
+        self
+    }
+
+    /// Sets the length of each run's fault phase, in seconds of virtual time. The default is 10: many short runs find more bugs than a few long runs.
+    ///
+    /// # Panics
+    /// If `seconds` is 0 or more than an hour. A run keeps all replies in memory, so its length is limited.
+    #[must_use]
+    pub fn seconds(mut self, seconds: u64) -> Simulation<S> {
+        assert!((1..=MAX_SECONDS).contains(&seconds), "faults strike for a second to an hour");
+        self.seconds = seconds;
+        self
+    }
+
+    /// Compares states by the text that `state` returns, and prints that text when they differ. By default the bytes of the snapshots
+    /// are compared, so they must not depend on the order of a hash map.
+    #[must_use]
+    pub fn state(mut self, state: impl Fn(&S) -> String + Send + Sync + 'static) -> Simulation<S> {
+        self.state = Some(Arc::new(state));
+        self
+    }
+
+    /// A condition that must hold after each command, on every node; the error describes the violation.
+    #[must_use]
+    pub fn invariant(
+        mut self,
+        invariant: impl Fn(&S) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Simulation<S> {
+        self.invariant = Some(Arc::new(invariant));
+        self
+    }
+
+    /// For a `#[test]`: runs all seeds, prints a one-line summary, and returns the full report.
+    ///
+    /// # Panics
+    /// At the first failing seed, and whenever [`run`](Self::run) panics.
+    pub fn check(&self) -> Report {
+        match self.run() {
+            Ok(report) => {
+                println!("{}", self.summary(&report));
+                report
+            }
+            Err(failure) => panic!("{failure}"),
+        }
+    }
+
+    /// Runs all seeds and returns their combined report. If the environment has `QUORATE_SIM_SEED`, runs that seed alone and prints its trace.
+    ///
+    /// # Errors
+    /// The failure of the first seed that breaks a rule.
+    ///
+    /// # Panics
+    /// If `QUORATE_SIM_SEED` is not a number.
+    pub fn run(&self) -> Result<Report, Failure> {
+        let (seeds, wanted) = self.wanted();
+        let mut sum = Report::default();
+        for (runs, seed) in (1..).zip(seeds) {
+            let (ended, trace) = self.replay(seed, if wanted { TraceMode::Keep } else { TraceMode::Off });
+            if wanted {
+                println!("{LEGEND}");
+            }
+            for line in trace.lines() {
+                println!("{line}");
+            }
+            match ended {
+                Ended::Held(report) => sum.add(&report),
+                Ended::Broken(_) | Ended::Panicked(_) => {
+                    let (again, _) = self.replay(seed, TraceMode::Off);
+                    let story = ended.story();
+                    let repeats = again.story() == story;
+                    return Err(Failure { seed, runs, story, repeats, exit_code: ended.exit_code() });
+                }
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Runs one seed. Returns its result and its trace.
+    pub fn replay(&self, seed: u64, mode: TraceMode) -> (Ended, Trace) {
+        let profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
+        let mut world = World::with_profile(seed, profile, mode).with_guest(seed, &self.invitation());
+        let ended = attempt(&mut world);
+        (ended, world.trace().clone())
+    }
+
+    /// Returns the seeds to run, and `true` if they come from the environment variable `QUORATE_SIM_SEED`.
+    fn wanted(&self) -> (RangeInclusive<u64>, bool) {
+        match std::env::var(SEED_VARIABLE) {
+            Ok(text) => {
+                let seed = text.parse().expect("QUORATE_SIM_SEED is the number that a failure names");
+                (seed..=seed, true)
+            }
+            Err(_) => (self.seeds.clone(), false),
+        }
+    }
+
+    /// A one-line summary of all runs.
+    fn summary(&self, report: &Report) -> String {
+        let (seeds, _) = self.wanted();
+        format!(
+            "seeds {} to {}: all rules held; {} commands answered under {} leaders in {} simulated seconds",
+            seeds.start(),
+            seeds.end(),
+            report.acknowledged,
+            report.leaders,
+            report.simulated_seconds()
+        )
+    }
+
+    /// Wraps the user's state machine and command generator in functions on bytes, for the simulator.
+    fn invitation(&self) -> Invitation {
+        let (fresh, command) = (self.machine.clone(), self.command.clone());
+        let (state, invariant) = (self.state.clone(), self.invariant.clone());
+        let machine = move |snapshot: Option<&[u8]>| {
+            let mut machine = fresh();
+            if let Some(mut snapshot) = snapshot {
+                machine.restore(&mut snapshot)?;
+            }
+            let (state, invariant) = (state.clone(), invariant.clone());
+            let wake_at_ms = machine.wake_at_ms();
+            let machine: Machine = Box::new(move |context, command| {
+                apply(&mut machine, context, command, state.as_deref(), invariant.as_deref())
+            });
+            Ok((machine, wake_at_ms))
+        };
+        Invitation {
+            machine: Arc::new(machine),
+            command: Arc::new(move |chance| encoded(&command(chance))),
+            show_command: shown::<S::Command>,
+            show_reply: shown::<S::Reply>,
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seed = self.seed;
+        writeln!(f, "seed {seed}: {}", self.story)?;
+        if self.repeats {
+            writeln!(f, "run once more, it ends in the same way; seeds run: {}", self.runs)?;
+        } else {
+            writeln!(
+                f,
+                "run once more, it ends otherwise, so the machine takes something from outside: the order of a hash map, a \
+                 clock, chance; seeds run: {}",
+                self.runs
+            )?;
+        }
+        writeln!(f, "repeat it with every event as a line: {}", command_to_repeat(seed))?;
+        write!(f, "failing seed {seed}")
+    }
+}
+
+/// Applies one command to a user's state machine, or calls `wake` for `None`. Checks the codecs, the snapshot and the invariant.
+fn apply<S: StateMachine>(
+    machine: &mut S,
+    context: &Context,
+    command: Option<&Bytes>,
+    state: Option<&Look<S, String>>,
+    invariant: Option<&Look<S, Result<(), String>>>,
+) -> Done {
+    let reply = match command.map(|bytes| decoded(COMMAND_RULE, bytes)) {
+        Some(Ok(command)) => Some(encoded(&machine.apply(context, command))),
+        Some(Err(broken)) => return Done { broken: Some(broken), ..Done::default() },
+        None => {
+            machine.wake(context);
+            None
+        }
+    };
+    let mut broken = reply.as_ref().and_then(|reply| decoded::<S::Reply>(REPLY_RULE, reply).err());
+    let mut breaks = |rule, what| broken = Some(Broken { rule, what });
+    let mut snapshot = Vec::new();
+    if let Err(error) = machine.snapshot(MIN_FEATURE_LEVEL)(&mut snapshot) {
+        breaks("a snapshot can be written", error.to_string());
+    }
+    if let Some(Err(what)) = invariant.map(|invariant| invariant(machine)) {
+        breaks("the invariant holds", what);
+    }
+    let snapshot = Bytes::from(snapshot);
+    let state = state.map_or_else(|| snapshot.clone(), |state| state(machine).into());
+    Done { reply, wake_at_ms: machine.wake_at_ms(), snapshot, state, broken }
+}
+
+/// Decodes a command or a reply, and checks that encoding it again gives the same bytes.
+fn decoded<C: Codec>(rule: &'static str, bytes: &Bytes) -> Result<C, Broken> {
+    match C::decode(bytes) {
+        Ok(value) if encoded(&value) == *bytes => Ok(value),
+        Ok(_) => Err(Broken { rule, what: "written once more, its bytes differ".into() }),
+        Err(error) => Err(Broken { rule, what: error.to_string() }),
+    }
+}
+
+fn encoded<C: Codec>(value: &C) -> Bytes {
+    let mut bytes = Vec::new();
+    value.encode(&mut bytes);
+    bytes.into()
+}
+
+fn shown<C: Codec + fmt::Debug>(bytes: &Bytes) -> String {
+    C::decode(bytes).map_or_else(|error| format!("undecodable ({error})"), |value| format!("{value:?}"))
+}
+
+/// The command line that repeats `seed`. The package and the test name are taken from the current process, if they are known.
+fn command_to_repeat(seed: u64) -> String {
+    let package =
+        std::env::var("CARGO_PKG_NAME").map_or_else(|_| String::new(), |name| format!(" -p {name}"));
+    let release = if cfg!(debug_assertions) { "" } else { " --release" };
+    match std::thread::current().name() {
+        None | Some("main") => format!("{SEED_VARIABLE}={seed} cargo run{release}{package}"),
+        Some(test) => {
+            format!("{SEED_VARIABLE}={seed} cargo test{release}{package} {test} -- --exact --nocapture")
+        }
+    }
+}
+
+const COMMAND_RULE: &str = "a command is read back as it was written";
+const REPLY_RULE: &str = "a reply is read back as it was written";
+
+/// The variable of the environment that names the one seed to run.
+const SEED_VARIABLE: &str = "QUORATE_SIM_SEED";
+
+/// How many seeds are run when the user names none.
+const SEEDS: u64 = 100;
+
+/// The default length of the fault phase, in seconds of virtual time.
+const SECONDS: u64 = 10;
+
+const MAX_SECONDS: u64 = 3600;

@@ -1,0 +1,131 @@
+//! The state machine of a simulated node: the built-in test state machine (the ledger), and optionally a user's state machine (the
+//! guest). In commands and replies, the guest's bytes come first. Without a guest there are only the ledger's bytes.
+
+use std::io::{self, Read};
+
+use bytes::Bytes;
+use quorate_raft::types::NodeId;
+use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
+
+use crate::workload::ledger::{Append, Appended, Ledger};
+use crate::workload::user_machine::{Guest, Invitation};
+
+/// The built-in test state machine (`Ledger`), combined with the user's state machine if there is one.
+pub(crate) struct Host {
+    ledger: Ledger,
+    guest: Option<Guest>,
+}
+
+/// A pair of commands or a pair of replies: one of the built-in state machine (`own`), and optionally one of the user's state machine (`guest`). The
+/// encoding is:
+///
+/// ```text
+/// ┌────────────┬───────────────────────┬───────┬─────┐
+/// │ MARK (u64) │ length of guest (u64) │ guest │ own │
+/// └────────────┴───────────────────────┴───────┴─────┘
+/// ```
+///
+/// If `guest` is `None`, only `own` is encoded.
+#[derive(Debug)]
+pub(crate) struct Carried<T: Codec> {
+    /// The command or reply of the built-in state machine.
+    pub(crate) own: T,
+    /// The encoded command or reply of the user's state machine, if there is one.
+    pub(crate) guest: Option<Bytes>,
+}
+
+impl Host {
+    /// The state machine of a node that has applied nothing yet.
+    pub(crate) fn new(node: NodeId, invitation: Option<&Invitation>) -> Host {
+        let guest = invitation.map(|invitation| Guest::new(invitation.clone(), node.to_string()));
+        Host { ledger: Ledger::default(), guest }
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    pub(crate) fn guest(&self) -> Option<&Guest> {
+        self.guest.as_ref()
+    }
+}
+
+impl StateMachine for Host {
+    type Command = Carried<Append>;
+    type Reply = Carried<Appended>;
+
+    fn apply(&mut self, context: &Context, command: Carried<Append>) -> Carried<Appended> {
+        let guest = match (&mut self.guest, &command.guest) {
+            (Some(guest), Some(command)) => guest.apply(context, Some(command)),
+            (None, _) | (_, None) => None,
+        };
+        Carried { own: self.ledger.apply(context, command.own), guest }
+    }
+
+    fn wake_at_ms(&self) -> Option<u64> {
+        let guest = self.guest.as_ref().and_then(|guest| guest.wake_at_ms);
+        self.ledger.wake_at_ms().into_iter().chain(guest).min()
+    }
+
+    fn wake(&mut self, context: &Context) {
+        let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= context.timestamp_ms);
+        if let Some(guest) = self.guest.as_mut().filter(|guest| is_due(guest.wake_at_ms)) {
+            guest.apply(context, None);
+            if !is_due(self.ledger.wake_at_ms()) {
+                return;
+            }
+        }
+        // If `wake` was called although no timer is due, an assertion in `Ledger::wake` fails.
+        self.ledger.wake(context);
+    }
+
+    fn snapshot(&self, level: u16) -> Snapshot {
+        let guest = self.guest.as_ref().and_then(Guest::snapshot).cloned();
+        let ledger = self.ledger.snapshot(level);
+        Box::new(move |out| {
+            // Write the length of the user's snapshot plus one, so that 0 means no snapshot and 1 means an empty snapshot.
+            let len = guest.as_ref().map_or(0, |guest| guest.len() as u64 + 1);
+            out.write_all(&len.to_le_bytes())?;
+            out.write_all(&guest.unwrap_or_default())?;
+            ledger(out)
+        })
+    }
+
+    fn restore(&mut self, source: &mut dyn Read) -> io::Result<()> {
+        let mut word = [0; 8];
+        source.read_exact(&mut word)?;
+        let len = u64::from_le_bytes(word);
+        let mut bytes = Vec::new();
+        Read::take(&mut *source, len.saturating_sub(1)).read_to_end(&mut bytes)?;
+        if let Some(guest) = &mut self.guest {
+            guest.restore((len > 0).then(|| bytes.into()))?;
+        }
+        self.ledger.restore(source)
+    }
+}
+
+impl<T: Codec> Codec for Carried<T> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(guest) = &self.guest {
+            out.extend_from_slice(&MARK.to_le_bytes());
+            out.extend_from_slice(&(guest.len() as u64).to_le_bytes());
+            out.extend_from_slice(guest);
+        }
+        self.own.encode(out);
+    }
+
+    fn decode(bytes: &Bytes) -> Result<Carried<T>, DecodeError> {
+        if !bytes.starts_with(&MARK.to_le_bytes()) {
+            return Ok(Carried { own: T::decode(bytes)?, guest: None });
+        }
+        let short = || DecodeError::new(format!("{} bytes end within the guest's part", bytes.len()));
+        let len = bytes.get(8..16).and_then(|word| word.try_into().ok()).map(u64::from_le_bytes);
+        let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(short)?;
+        let end = len.checked_add(16).filter(|end| *end <= bytes.len()).ok_or_else(short)?;
+        Ok(Carried { own: T::decode(&bytes.slice(end..))?, guest: Some(bytes.slice(16..end)) })
+    }
+}
+
+/// The first 8 bytes of an encoded command or reply that also carries bytes for the user's state machine. All other commands and replies start with a
+/// client id or a term, which never equals `MARK`.
+const MARK: u64 = u64::MAX;

@@ -1,0 +1,166 @@
+//! The events of a simulation run. They wait in the event queue of `Scene` until `World` executes them.
+
+use bytes::Bytes;
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
+use quorate_replica::effect::FetchPurpose;
+use quorate_wal::ReadPlan;
+
+use crate::node::bootstrap::Step;
+use crate::workload::request::{ClientId, Request, Response};
+
+/// A scheduled event of the simulation. An event for a running node identifies its process (`Life`), and is ignored if that process has crashed.
+#[derive(Debug)]
+pub enum Event {
+    /// A node's timer fires. If the node's deadline is reached, the node receives the elapsed ticks.
+    Tick(Life),
+    /// A component of a running node, such as the replica, the log worker or the applier, executes its next step.
+    Work(Life, Work),
+    /// An encoded message from one node arrives at another node.
+    Arrive {
+        /// The node process that sent the message.
+        from: Life,
+        /// The node that receives the message.
+        to: NodeId,
+        /// The byte that identifies the message type on the network.
+        kind: u8,
+        /// The body of the frame.
+        body: Bytes,
+        /// The virtual time at which the message was sent, in microseconds.
+        sent_us: u64,
+        /// The sender's cluster.
+        cluster: ClusterId,
+    },
+    /// The request of a client arrives at a node.
+    Request {
+        /// The node that receives the request.
+        node: NodeId,
+        /// The request. It is boxed because it is rare and the largest of all events.
+        request: Box<Request>,
+    },
+    /// A response arrives at a client.
+    Response(Response),
+    /// The alarm of a client rings: the client has waited or paused for long enough.
+    Wake {
+        /// The client to wake.
+        client: ClientId,
+        /// The number of the alarm. The client ignores all alarms but the newest.
+        alarm: u64,
+    },
+    /// The next scheduled fault strikes.
+    Fault,
+    /// A node without a cluster takes a step of the bootstrap protocol.
+    Bootstrap(Box<Step>),
+    /// A node is started again.
+    Restart(NodeId),
+    /// A started node connects to a peer. The peer either accepts the connection, or replies that the connecting node runs on an older copy of its own disk.
+    Handshake {
+        /// The node that connects, with the number of its start.
+        from: Life,
+        /// The peer that receives the connection.
+        to: NodeId,
+    },
+    /// A node tries to reconnect to a peer whose process was killed. It is refused if the peer is still down and the network carries the refusal.
+    Reconnect {
+        /// The node that connects.
+        from: NodeId,
+        /// The peer that was killed.
+        to: NodeId,
+    },
+    /// The disk of a node is replaced by an earlier copy of it.
+    PutBack(NodeId),
+    /// A node is cut off in both directions.
+    Isolate(NodeId),
+    /// Restores all links and briefly pauses `node`, which runs on an older copy of its disk. When the node resumes, it gets two
+    /// inputs in one turn: a peer's warning that its disk is outdated, and a vote request from `by`.
+    WakeOlderCopy {
+        /// The node that runs on an older copy of its disk.
+        node: NodeId,
+        /// The node that stands for election.
+        by: NodeId,
+    },
+    /// A second process of a node starts on an earlier copy of the node's disk, while the first process keeps running.
+    StartCopy(NodeId),
+    /// The process of a node dies, and is started again at once.
+    Flap(NodeId),
+    /// A node stands for election at once, even if it has just heard a leader.
+    Overthrow {
+        /// The node that stands for election.
+        by: NodeId,
+        /// If set, the network starts to drop all messages from this node when the election begins.
+        unheard: Option<NodeId>,
+    },
+    /// An operator asks the leader to transfer its leadership to any other node.
+    HandOver,
+    /// The next step of the current ambush, a fault that isolates a leader with a lease.
+    Ambush,
+    /// A node's disk works normally again: it has free space, and all its scheduled and random faults are cancelled.
+    MendDisk(NodeId),
+    /// All network links are restored.
+    Heal,
+}
+
+/// One step of a component of a running node, such as the replica, the log worker or the applier. The node may crash between any two steps.
+#[derive(Debug)]
+pub enum Work {
+    /// The replica processes its queued inputs, and the resulting effects are executed.
+    Turn,
+    /// The log worker writes the next batch from its queue.
+    LogWrite,
+    /// The sync of the log worker returns.
+    LogSync,
+    /// The replica has requested log entries from the disk. In this step, the node looks up their positions in the log files.
+    FetchPlan(Fetch),
+    /// The node reads log entries from its disk, because the replica has requested them.
+    FetchRead {
+        /// Why the replica needs the entries from the log.
+        purpose: FetchPurpose,
+        /// The positions of the requested entries in the log files. Boxed, so that this rare variant does not enlarge every event.
+        plan: Box<ReadPlan>,
+    },
+    /// The applier executes its next task: it applies a batch, serves a read, or takes or restores a snapshot.
+    Apply,
+    /// The node writes its new snapshot to a file. The file is not durable yet.
+    SnapshotWrite,
+    /// A snapshot that was written becomes durable.
+    SnapshotFinish,
+    /// The log drops entries that a snapshot covers.
+    Compact {
+        /// The index of the last entry that the compaction may delete from the log.
+        through: Index,
+        /// The snapshots that peers are fetching.
+        keep: Vec<EntryId>,
+    },
+    /// A chunk of a snapshot is read for a peer.
+    ReadChunk {
+        /// The peer that requested the snapshot chunk.
+        to: NodeId,
+        /// The last entry that the snapshot covers.
+        last: EntryId,
+        /// The number of the requested chunk within the snapshot.
+        chunk: u64,
+    },
+    /// A received chunk of a snapshot is stored.
+    StoreChunk,
+}
+
+/// A request of the replica to read entries back from the log.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Fetch {
+    /// Why the replica needs the entries.
+    pub purpose: FetchPurpose,
+    /// The index of the first entry to read.
+    pub from: Index,
+    /// The highest index to read.
+    pub through: Index,
+    /// The maximum total size of the entries to read, in bytes. The first entry is read even if it is larger.
+    pub max_bytes: usize,
+}
+
+/// One life of a node, from its start to its crash.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Life {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The number of the start, from 1.
+    pub number: u64,
+}

@@ -1,0 +1,191 @@
+//! The command `many`: runs the corpus first, then fresh seeds, until a run fails. It writes the failing run into the corpus.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use quorate_sim::runner::coverage;
+use quorate_sim::runner::outcome::{Ended, attempt};
+use quorate_sim::world::Report;
+use quorate_sim::world::trace::TraceMode;
+use quorate_verify::corpus::{self, Page};
+use quorate_verify::run_config::Recipe;
+
+use super::coverage::{Table, print_report};
+use super::parallel::in_order;
+use crate::{Options, stopwatch, today};
+
+/// The subcommand `many`: repeats the saved runs that once failed (the corpus), and then runs new seeds, in parallel.
+pub(crate) fn many(options: &Options) -> ExitCode {
+    // Do not print panics when they occur. `attempt` catches them, and this function then reports the failing run.
+    std::panic::set_hook(Box::new(|_| {}));
+    let watch = stopwatch();
+    let pages = match options.corpus.as_deref().map_or(Ok(Vec::new()), corpus::read) {
+        Ok(pages) => pages,
+        Err(what) => {
+            println!("the corpus cannot be read: {what}");
+            return ExitCode::from(2);
+        }
+    };
+    match &options.corpus {
+        Some(directory) => println!("{} runs of the corpus in {}", pages.len(), directory.display()),
+        None => println!("no corpus: nothing is read from it and nothing is written into it"),
+    }
+    println!("first seed {}", options.from);
+    let mut table = Table::default();
+    let place = |number| usize::try_from(number).expect("the corpus fits into memory");
+    let failed = in_order(
+        options.threads,
+        pages.len() as u64,
+        || false,
+        |number| (number, run(&pages[place(number)].recipe)),
+        |(number, ended)| table.take(&ended, |ended| fails_again(&pages[place(number)], ended)),
+    );
+    if let Some(code) = failed {
+        return code;
+    }
+    let is_over = || options.minutes.is_some_and(|minutes| watch() > minutes * 60_000);
+    let seeds = options.seeds.unwrap_or(u64::MAX).min(u64::MAX - options.from);
+    let recipe = |number| Recipe { seed: options.from + number, ..options.recipe.clone() };
+    let mut count = pages.len() as u64;
+    let failed = in_order(
+        options.threads,
+        seeds,
+        is_over,
+        |number| (number, run(&recipe(number))),
+        |(number, ended)| {
+            count += 1;
+            table.take(&ended, |ended| {
+                let recipe = recipe(number);
+                println!("seed {}: {}", recipe.seed, ended.story());
+                println!("after {count} runs and {} ms", watch());
+                keep(options, &recipe, ended);
+                println!("failing seed {}", recipe.seed);
+                ExitCode::from(ended.exit_code())
+            })
+        },
+    );
+    let last = options.from + (count - pages.len() as u64).saturating_sub(1);
+    failed.unwrap_or_else(|| conclude(&table, options, count, watch().max(1), last))
+}
+
+/// Executes the simulation that `recipe` describes. May be called on any thread.
+fn run(recipe: &Recipe) -> Ended {
+    attempt(&mut recipe.world(TraceMode::Off))
+}
+
+/// Prints the total statistics after all runs have passed, and returns the exit code.
+fn conclude(table: &Table, options: &Options, count: u64, millis: u64, last: u64) -> ExitCode {
+    let sum = &table.sum;
+    print_report(sum);
+    if options.hits {
+        table.print();
+    }
+    println!(
+        "{count} runs, each of at least {} simulated seconds, with {} operations answered in a second while faults struck",
+        sum.shortest_seconds(),
+        sum.answered_per_second(),
+    );
+    tell_speed(sum, "", millis);
+    if let Some(millis) = processor_millis() {
+        tell_speed(sum, " of processor time", millis.max(1));
+    }
+    let never = table.never();
+    println!(
+        "{} things must be hit, {} of them never were {never:?}",
+        coverage::expected().len(),
+        never.len()
+    );
+    println!("unseed of all runs {:016x}", sum.unseed);
+    if options.strict_hits && !never.is_empty() {
+        return ExitCode::from(13);
+    }
+    println!("last seed {last}: all rules held");
+    ExitCode::SUCCESS
+}
+
+fn tell_speed(sum: &Report, which: &str, millis: u64) {
+    println!(
+        "{} simulated seconds in {}.{:03} s{which}: {} times real time, {} events/s",
+        sum.simulated_seconds(),
+        millis / 1000,
+        millis % 1000,
+        sum.simulated_seconds() * 1000 / millis,
+        sum.events * 1000 / millis
+    );
+}
+
+/// The processor time of all threads of this process, in milliseconds; `None` on a system without `/proc`. On a busy computer,
+/// processor time measures the simulator's speed better than elapsed time.
+fn processor_millis() -> Option<u64> {
+    let text = fs::read_to_string("/proc/self/stat").ok()?;
+    // In `/proc/self/stat`, the program name is in parentheses and may contain spaces. So split the fields only after the last `)`.
+    let fields = text.rsplit_once(") ")?.1.split_whitespace();
+    let ticks: u64 = fields.skip(USER_TIME_FIELD).take(2).map_while(|field| field.parse::<u64>().ok()).sum();
+    Some(ticks * TICK_MILLIS)
+}
+
+/// Reports a failing run of the corpus: its bug has come back, or is not fixed yet.
+fn fails_again(page: &Page, ended: &Ended) -> ExitCode {
+    println!("seed {}: {}", page.recipe.seed, ended.story());
+    println!("this run is kept in {}", page.path.display());
+    match page.lacks() {
+        Some(_) => println!("its story is not told yet: it has still to be mended"),
+        None => println!("its story, when it was mended: {}", page.story),
+    }
+    say_next(&page.recipe);
+    println!("failing seed {}", page.recipe.seed);
+    ExitCode::from(ended.exit_code())
+}
+
+/// Writes the corpus file of a failing run and prints the next steps. A run that fails on purpose is written only into a directory named by `--corpus`.
+fn keep(options: &Options, recipe: &Recipe, ended: &Ended) {
+    let on_purpose = recipe.drill.is_some();
+    match &options.corpus {
+        Some(directory) if options.corpus_named || !on_purpose => {
+            match write_page(directory, recipe, ended) {
+                Ok(path) => {
+                    println!("written to {path}");
+                    println!("  from now on it runs first, in `many` and in `cargo test -p quorate-sim`");
+                    println!("  that test fails until the run holds and its story is told in that file");
+                }
+                Err(what) => println!("not written: {what}"),
+            }
+        }
+        Some(_) => println!("not written: it fails on purpose"),
+        None => println!("not written: --no-corpus"),
+    }
+    say_next(recipe);
+}
+
+fn say_next(recipe: &Recipe) {
+    println!("next:");
+    println!("  look at it        {}", recipe.command("replay"));
+    println!("  make it smaller   {}", recipe.command("shrink"));
+    println!("  then write the smallest scenario as a test or golden script, mend it, and tell the story");
+}
+
+fn write_page(directory: &Path, recipe: &Recipe, ended: &Ended) -> Result<String, String> {
+    let path = directory.join(corpus::file_name(recipe));
+    let failed = |error| format!("{}: {error}", path.display());
+    fs::create_dir_all(directory).map_err(failed)?;
+    fs::write(&path, corpus::new_page(recipe, ended, &commit(), &today())).map_err(failed)?;
+    Ok(path.display().to_string())
+}
+
+/// The commit of the source tree, or `unknown` without git or a repository.
+fn commit() -> String {
+    let git = Command::new("git")
+        .args(["describe", "--always", "--dirty", "--exclude", "*"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output();
+    match git {
+        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        Ok(_) | Err(_) => "unknown".into(),
+    }
+}
+
+/// In `/proc/self/stat`, the number of fields between the program name and the user CPU time (`utime`). The system CPU time follows `utime`.
+const USER_TIME_FIELD: usize = 11;
+/// The unit of the processor times in `/proc/self/stat`, in milliseconds (`USER_HZ` of Linux).
+const TICK_MILLIS: u64 = 10;

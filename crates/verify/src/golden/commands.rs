@@ -1,0 +1,304 @@
+//! Parses and executes the commands of a golden script.
+
+use bytes::Bytes;
+use quorate_raft::config::Config;
+use quorate_raft::membership::Change;
+use quorate_raft::ready::Input;
+use quorate_raft::types::{EntryId, NodeId};
+
+use super::cluster::Cluster;
+use super::wire::{Filter, Treatment};
+use quorate_sim::node::WALL_START_MS;
+
+/// Executes one line of a golden script.
+///
+/// # Errors
+/// When the line is invalid, an expectation fails, or a rule was broken.
+pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let (verb, rest) = words.split_first().ok_or("an empty line")?;
+    match (*verb, rest) {
+        ("cluster", [count, options @ ..]) => start(cluster, count, options),
+        ("campaign", [name]) => cluster.turn(node(name)?, vec![Input::Campaign]),
+        ("elect", [name]) => {
+            cluster.turn(node(name)?, vec![Input::Campaign])?;
+            cluster.settle()
+        }
+        ("propose", [name, command @ ..]) => propose(cluster, node(name)?, vec![command.join(" ")]),
+        ("burst", [name, count, command]) => {
+            let commands: Vec<String> =
+                (1..=number(count)?).map(|place| format!("{command}{place}")).collect();
+            propose(cluster, node(name)?, commands)
+        }
+        ("read", [name]) => {
+            let ticket = cluster.next_ticket();
+            cluster.turn(node(name)?, vec![Input::ReadIndex { ticket }])
+        }
+        ("join" | "add" | "learner" | "promote" | "remove" | "replace" | "transfer", words) => {
+            steer(cluster, verb, words)
+        }
+        ("tick", [who]) => tick(cluster, who, 1),
+        ("tick", [who, count]) => tick(cluster, who, number(count)?),
+        ("clock", [who, ms]) => pass_time(cluster, who, number(ms)?),
+        ("run", [count]) => {
+            for _ in 0..number(count)? {
+                tick(cluster, "all", 1)?;
+                cluster.settle()?;
+            }
+            Ok(())
+        }
+        ("settle", []) => cluster.settle(),
+        ("deliver", words) => cluster.deliver(&filter(words)?),
+        ("cut" | "heal", words) => cut(cluster, verb, words),
+        ("drop", words) => treat(cluster, words, Treatment::Drop),
+        ("hold", words) => treat(cluster, words, Treatment::Hold),
+        ("copy", words) => treat(cluster, words, Treatment::Copy),
+        ("duplicate", words) => treat(cluster, words, Treatment::Duplicate),
+        ("pass" | "lose", []) | ("release", _) => {
+            match *verb {
+                "pass" => cluster.wire.pass(),
+                "lose" => cluster.wire.lose(),
+                _ => cluster.wire.release(rest == ["reversed"]),
+            }
+            Ok(())
+        }
+        ("messages", words) => {
+            cluster.shows_messages = words == ["on"];
+            Ok(())
+        }
+        ("wall", [name, way, seconds]) => set_wall(cluster, node(name)?, way, number(seconds)?),
+        ("time", [name]) => cluster.log_time(node(name)?),
+        ("snapshot", [name]) => cluster.take_snapshot(node(name)?),
+        ("fetch", [name, from]) => cluster.fetch_snapshot(node(name)?, node(from)?),
+        ("damage", [name, "snapshot"]) => cluster.damage_snapshot(node(name)?),
+        ("damage", [name, id]) => cluster.damage_entry(node(name)?, entry_id(id)?),
+        ("mend", [name]) => cluster.mend(node(name)?),
+        ("image", [name]) => cluster.copy_disk(node(name)?),
+        ("rollback", [name]) => cluster.put_back(node(name)?),
+        ("refused" | "connected", [name, peer]) => connect(cluster, verb, node(name)?, node(peer)?),
+        ("outdated", [name]) => cluster.turn(node(name)?, vec![Input::OlderCopy]),
+        ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
+        (
+            "fill" | "room" | "stall" | "write" | "fsync" | "sync" | "unstall" | "crash" | "restart",
+            [name],
+        ) => disk(cluster, verb, node(name)?),
+        _ => Err("this is no command of golden scripts".into()),
+    }
+}
+
+/// Tells `node` the result of its attempt to connect to `peer`.
+fn connect(cluster: &mut Cluster, verb: &str, node: NodeId, peer: NodeId) -> Result<(), String> {
+    let input =
+        if verb == "refused" { Input::ConnectionRefused { peer } } else { Input::Accepted { by: peer } };
+    cluster.turn(node, vec![input])
+}
+
+/// Executes the script commands for membership changes and leadership transfers.
+fn steer(cluster: &mut Cluster, verb: &str, words: &[&str]) -> Result<(), String> {
+    match (verb, words) {
+        ("join", [name]) => cluster.join(node(name)?),
+        ("add" | "learner" | "promote" | "remove", [name, which]) => {
+            change(cluster, verb, node(name)?, which)
+        }
+        ("replace", [name, old, new]) => {
+            let (new, replaces) = (node(new)?, Some(node(old)?));
+            let add = Change::Add { node: Some(new), address: new.to_string(), voter: true, replaces };
+            ask(cluster, node(name)?, add)
+        }
+        ("transfer", [name, to @ ..]) if to.len() <= 1 => {
+            let to = to.first().map(|to| node(to)).transpose()?;
+            let ticket = cluster.next_ticket();
+            cluster.turn(node(name)?, vec![Input::Transfer { ticket, to }])
+        }
+        _ => {
+            Err("join M, add N M, learner N M, promote N M, remove N M, replace N OLD NEW, transfer N [M]"
+                .into())
+        }
+    }
+}
+
+fn change(cluster: &mut Cluster, verb: &str, at: NodeId, which: &str) -> Result<(), String> {
+    let which = node(which)?;
+    let change = match verb {
+        "promote" => Change::Promote { node: which },
+        "remove" => Change::Remove { node: which },
+        _ => {
+            let voter = verb == "add";
+            Change::Add { node: Some(which), address: which.to_string(), voter, replaces: None }
+        }
+    };
+    ask(cluster, at, change)
+}
+
+fn ask(cluster: &mut Cluster, at: NodeId, change: Change) -> Result<(), String> {
+    let ticket = cluster.next_ticket();
+    cluster.turn(at, vec![Input::Change { ticket, change }])
+}
+
+fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), String> {
+    // By default, voters do not send missing entries to a candidate (donation). Most scripts are clearer if the voter simply refuses.
+    let plain = Config { donation: false, ..Config::new(NodeId::new(1)) };
+    let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
+    let (mut leader, mut drift, mut greeting) = (None, None, 0);
+    for option in options {
+        let (name, value) = option.split_once('=').ok_or("an option is name=value")?;
+        let value = number(value)?;
+        let size = usize::try_from(value).map_err(|error| error.to_string())?;
+        match name {
+            "leader" => leader = NodeId::checked(value),
+            "election" => config.election_timeout_ticks = value,
+            "heartbeat" => config.heartbeat_ticks = value,
+            "append-bytes" => config.max_append_bytes = size,
+            "inflight" => config.max_inflight_appends = size,
+            "window-bytes" => config.max_window_bytes = size,
+            "uncommitted-bytes" => config.max_uncommitted_bytes = size,
+            "reads" => config.max_reads_len = size,
+            "drift" => drift = Some(value),
+            "greeting" => greeting = value,
+            "without" => cluster.without_lease = NodeId::checked(value),
+            "donation" => config.donation = value == 1,
+            "segment-bytes" => cluster.segment_bytes = value,
+            // The option name ends with a node id. For example, `priority2=0` gives node 2 the priority 0.
+            name if name.starts_with("priority") => {
+                let priority = u8::try_from(value).map_err(|error| error.to_string())?;
+                cluster.priorities.insert(node(&name["priority".len()..])?, priority);
+            }
+            _ => return Err(format!("no option {name}")),
+        }
+    }
+    if let Some(drift) = drift {
+        config = config.clone().with_lease(config.election_timeout_ticks * TICK_US, drift);
+    }
+    cluster.start(number(count)?, &config)?;
+    if let Some(leader) = leader {
+        for node in cluster.nodes() {
+            // With leases, a node does not vote right after its start, because an earlier lease promise may still be valid. Let that time pass.
+            cluster.pass_time(node, config.election_timeout_ticks * TICK_US)?;
+        }
+        cluster.turn(leader, vec![Input::Campaign])?;
+        cluster.settle()?;
+        // Run two heartbeat intervals, so that all nodes learn the commit index.
+        for _ in 0..2 * config.heartbeat_ticks {
+            tick(cluster, "all", 1)?;
+            cluster.settle()?;
+        }
+        cluster.forget_notes();
+    }
+    cluster.greet_for(greeting);
+    Ok(())
+}
+
+/// Proposes all `commands` to `node` in one turn, so that they share one log write and one message to each peer.
+fn propose(cluster: &mut Cluster, node: NodeId, commands: Vec<String>) -> Result<(), String> {
+    let timestamp_ms = cluster.wall_ms(node)?;
+    let inputs = commands.into_iter().map(|command| {
+        let ticket = cluster.next_ticket();
+        Input::Propose { ticket, command: Bytes::from(command), timestamp_ms }
+    });
+    let inputs = inputs.collect();
+    cluster.turn(node, inputs)
+}
+
+/// Sets a node's wall clock `seconds` ahead of or behind the true time.
+fn set_wall(cluster: &mut Cluster, node: NodeId, way: &str, seconds: u64) -> Result<(), String> {
+    let by_ms = seconds.saturating_mul(1000);
+    match way {
+        "ahead" => cluster.set_wall(node, WALL_START_MS.saturating_add(by_ms)),
+        "behind" => cluster.set_wall(node, WALL_START_MS.saturating_sub(by_ms)),
+        _ => Err("wall N ahead|behind SECONDS".into()),
+    }
+}
+
+fn tick(cluster: &mut Cluster, who: &str, count: u64) -> Result<(), String> {
+    let nodes = if who == "all" { cluster.running() } else { vec![node(who)?] };
+    for _ in 0..count {
+        for node in &nodes {
+            cluster.pass_time(*node, TICK_US)?;
+            let wall_ms = cluster.wall_ms(*node)?;
+            cluster.turn(*node, vec![Input::Tick { elapsed: 1, wall_ms }])?;
+        }
+    }
+    Ok(())
+}
+
+/// The monotonic clock of a node moves on, and no node gets an input.
+fn pass_time(cluster: &mut Cluster, who: &str, ms: u64) -> Result<(), String> {
+    let nodes = if who == "all" { cluster.nodes() } else { vec![node(who)?] };
+    nodes.into_iter().try_for_each(|node| cluster.pass_time(node, ms * 1_000))
+}
+
+fn cut(cluster: &mut Cluster, verb: &str, words: &[&str]) -> Result<(), String> {
+    match (verb, words) {
+        ("heal", []) => cluster.network.heal(),
+        ("heal", [link_name]) => {
+            let (from, to) = link(link_name)?;
+            cluster.network.join(from, to);
+        }
+        ("cut", [name]) if name.contains('>') => {
+            let (from, to) = link(name)?;
+            cluster.network.cut(from, to);
+        }
+        ("cut", [name]) => {
+            let alone = node(name)?;
+            let others: Vec<NodeId> = cluster.nodes().into_iter().filter(|other| *other != alone).collect();
+            cluster.network.partition(&[alone], &others);
+        }
+        ("cut", [one, other]) => cluster.network.partition(&[node(one)?], &[node(other)?]),
+        _ => return Err("cut N, cut N M, cut N>M, heal, heal N>M".into()),
+    }
+    Ok(())
+}
+
+fn disk(cluster: &mut Cluster, verb: &str, node: NodeId) -> Result<(), String> {
+    match verb {
+        "fill" => cluster.set_full(node, true),
+        "room" => cluster.set_full(node, false),
+        "stall" => cluster.stall(node),
+        "write" => cluster.write(node),
+        "fsync" => cluster.fsync(node),
+        "sync" => {
+            cluster.write(node)?;
+            cluster.fsync(node)
+        }
+        "unstall" => cluster.unstall(node),
+        "crash" => cluster.crash(node),
+        _ => cluster.restart(node),
+    }
+}
+
+fn treat(cluster: &mut Cluster, words: &[&str], treatment: Treatment) -> Result<(), String> {
+    let filter = filter(words)?;
+    cluster.wire.treat(filter, treatment);
+    Ok(())
+}
+
+fn filter(words: &[&str]) -> Result<Filter, String> {
+    match words {
+        [] => Ok(Filter { kind: "any".into(), link: None }),
+        [name] if name.contains('>') => Ok(Filter { kind: "any".into(), link: Some(link(name)?) }),
+        [kind] => Ok(Filter { kind: (*kind).into(), link: None }),
+        [kind, name] => Ok(Filter { kind: (*kind).into(), link: Some(link(name)?) }),
+        _ => Err("messages are named by a kind and a link".into()),
+    }
+}
+
+fn link(name: &str) -> Result<(NodeId, NodeId), String> {
+    let (from, to) = name.split_once('>').ok_or("a link is written 1>2")?;
+    Ok((node(from)?, node(to)?))
+}
+
+fn node(name: &str) -> Result<NodeId, String> {
+    NodeId::checked(number(name)?).ok_or_else(|| "nodes are numbered from 1".into())
+}
+
+fn entry_id(word: &str) -> Result<EntryId, String> {
+    let (term, index) = word.split_once(':').ok_or("an entry is written TERM:INDEX")?;
+    Ok(EntryId::new(number(term)?, number(index)?))
+}
+
+fn number(word: &str) -> Result<u64, String> {
+    word.parse().map_err(|_| format!("{word} is not a number"))
+}
+
+/// By how much the monotonic clock of a node moves with each of its ticks.
+const TICK_US: u64 = 10_000;
